@@ -218,7 +218,8 @@ def _print_summary(summary: SimulationSummary, took_s: float, first_seed: int, c
         f"{seeds}: {summary.simulated_ms / 60_000:.1f} simulated minutes in {took_s:.1f} s",
         f"{summary.steps} steps, {summary.elections} elections, {summary.commits} commits, {summary.reads} reads, "
         f"{summary.lease_reads} lease reads, {summary.snapshots} snapshots, "
-        f"{summary.installed_snapshots} snapshots installed, {summary.redeliveries} messages redelivered",
+        f"{summary.installed_snapshots} snapshots installed, {summary.redeliveries} messages redelivered, "
+        f"{summary.runs_with_checksums} runs compared checksums",
         f"faults injected: {faults or 'none'}",
         f"violations: {len(summary.violations)}",
     )

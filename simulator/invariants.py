@@ -1,6 +1,6 @@
 """The invariants that must hold in every simulation, and the exception that reports a violation.
 
-The modules `*_checks.py` and `observer.py` check invariants 1 to 6, 8 to 10, 12 and 15 after every step, and
+The modules `*_checks.py` and `observer.py` check invariants 1 to 6, 8 to 10, 12, 15 and 16 after every step, and
 `election.py` checks invariant 13. At the end of a run, `workload.py` checks linearizability, `cluster.py` checks
 liveness, and `applications.py` checks invariant 14.
 """
@@ -55,6 +55,8 @@ class Invariant(StrEnum):
     effect."""
     ELIGIBILITY = "15 eligibility"
     """A member that campaigns and wins while it may not lead never reports a leader or accepts a write in that term."""
+    EQUAL_CHECKSUMS = "16 equal checksums"
+    """No member finds a difference when it compares the checksum of its document with a leader's."""
     NO_EXCEPTION = "no exception"
     """The simulated code never raises an unhandled exception."""
 

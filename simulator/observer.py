@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from raftq_k8s.node.transport import PeerMessage, ProposalOutcome, ProposalRejected, ProposalUnknown
 from raftq_k8s.raft.lease import quorum_until
+from raftq_k8s.node.status import describe_differences
 from raftq_k8s.raft.messages import (
     AppendEntries,
     AppendResponse,
@@ -93,6 +94,8 @@ class ClusterObserver:
         self.leader_of: dict[Term, MemberId] = {}
         self.ineligible_terms: set[Term] = set()
         """Terms whose winner may not lead, and must only pass on its log."""
+        self.agreed_index = 0
+        """Highest index at which a member has found its checksum equal to a leader's."""
         self.sessions = SessionChecks(events)
         self.memberships = MembershipChecks()
         self.logs = LogChecks(self.memberships, self.sessions)
@@ -158,6 +161,9 @@ class ClusterObserver:
                 self._check_refusal(machine, term, raft.vote, self._vote_refusal(machine))
         if raft.fenced is not None and raft.fenced.kind == "rolled-back" and not machine.disk.is_old_copy:
             raise Violation(Invariant.MEMBERSHIP_SAFETY, f"a good volume counts as rolled back: {raft.fenced.reason}")
+        if differences := raft.comparison.differences:
+            raise Violation(Invariant.EQUAL_CHECKSUMS, f"{history.name} reports: {describe_differences(differences)}")
+        self.agreed_index = max(self.agreed_index, raft.comparison.agreed_index)
         if commit != history.commit:
             self.logs.check_commit(machine, raft)
         # A candidate that becomes ineligible may finish its election, as a leader may finish its term.

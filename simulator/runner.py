@@ -52,6 +52,7 @@ class SimulationSummary:
         self.lease_reads = 0
         self.snapshots = 0
         self.installed_snapshots = 0
+        self.runs_with_checksums = 0
         self.redeliveries = 0
         self.faults: dict[str, int] = {}
         self.violations: list[SimulationResult] = []
@@ -66,6 +67,7 @@ class SimulationSummary:
         self.lease_reads += result.lease_reads
         self.snapshots += result.snapshots
         self.installed_snapshots += result.installed_snapshots
+        self.runs_with_checksums += result.has_compared_checksums
         self.redeliveries += result.redeliveries
         for kind, count in result.faults.items():
             self.faults[kind] = self.faults.get(kind, 0) + count

@@ -44,6 +44,7 @@ class SimulationResult(msgspec.Struct, frozen=True):
     lease_reads: int
     snapshots: int
     installed_snapshots: int
+    has_compared_checksums: bool
     """Snapshots that replaced a log."""
     redeliveries: int
     """Messages that were delivered again in a later term."""
@@ -88,6 +89,7 @@ class Simulation:
             lease_reads=readers.lease_reads,
             snapshots=observer.logs.snapshots,
             installed_snapshots=observer.logs.installed_snapshots,
+            has_compared_checksums=observer.agreed_index > 0,
             redeliveries=self._network.redeliveries,
             faults=self._faults,
             history_digest=observer.history_digest,

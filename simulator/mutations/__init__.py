@@ -4,7 +4,16 @@ Each mutation is a patch that applies only inside a `with` block. The mutations 
 setting can enable one in production.
 """
 
-from simulator.mutations import client_requests, earlier_terms, elections, membership, programs, replication, snapshots
+from simulator.mutations import (
+    client_requests,
+    documents,
+    earlier_terms,
+    elections,
+    membership,
+    programs,
+    replication,
+    snapshots,
+)
 from simulator.mutations.registry import MUTATIONS, Mutation, apply_mutation
 
 __all__ = [
@@ -12,6 +21,7 @@ __all__ = [
     "Mutation",
     "apply_mutation",
     "client_requests",
+    "documents",
     "earlier_terms",
     "elections",
     "membership",

@@ -1,8 +1,11 @@
 """What members store and send has the format that was released under its number."""
 
 import json
+import subprocess
+import sys
 
 import pytest
+from msgspec.structs import replace
 
 from raftq_k8s.agent import failover_log
 from raftq_k8s.controllers.own_address import own_route
@@ -14,7 +17,9 @@ from raftq_k8s.handover.transfer_target import READY
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import EndpointSlice, ObjectMeta, PodReference, Service, ServiceSpec
 from raftq_k8s.node.status import Failover
-from tests.support.releases.recorded_formats import FOLDER, FORMATS
+from raftq_k8s.transport import frames
+from tests.support.releases.recorded_formats import FIELDS, FOLDER, FORMATS, sample
+from tests.support.releases.released_main import RELEASE, environment_of
 
 
 @pytest.mark.parametrize("name", FORMATS)
@@ -23,6 +28,32 @@ def test_format_has_not_changed_under_its_number(name):
     assert file.exists(), f"a new format: write {file.name} by tests/support/releases/recorded_formats.py"
     change = "this is stored or sent in another way than before: give the format a new number and a migration"
     assert [*FORMATS[name]()] == file.read_text().splitlines(), change
+
+
+def peer_messages(number):
+    """Return the encoded Raft messages of a format by their tags."""
+    lines = (line.split(": ") for line in (FOLDER / f"messages-{number}.txt").read_text().splitlines())
+    return {tag: bytes.fromhex(text) for tag, text in lines if tag in FIELDS}
+
+
+def test_messages_of_format_1_are_read_without_checksums():
+    expected = {tag: sample(tag) for tag in peer_messages(1)}
+    expected["append?"] = replace(expected["append?"], checksum=None, agreed_index=0)
+    expected["append!"] = replace(expected["append!"], agreed_index=0)
+
+    assert {tag: frames.decode(b"\x91" + each)[0] for tag, each in peer_messages(1).items()} == expected
+
+
+def test_release_reads_messages_of_format_5_as_those_of_format_1():
+    program = (
+        "import sys, msgspec; from raftq_k8s.transport import frames\n"
+        "for text in sys.argv[1:]: print(msgspec.msgpack.encode(frames.decode(bytes.fromhex('91' + text))[0]).hex())"
+    )
+    command = [sys.executable, "-c", program, *(each.hex() for each in peer_messages(5).values())]
+
+    read = subprocess.check_output(command, env=environment_of(RELEASE), text=True)
+
+    assert read.split() == [each.hex() for each in peer_messages(1).values()]
 
 
 def test_failovers_of_format_1_are_read_without_a_cause():

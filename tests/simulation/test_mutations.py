@@ -32,6 +32,7 @@ QUICK = (
     "next-program-does-not-wait",
     "write-ignores-term",
     "ineligible-reports-leadership",
+    "one-member-diverges",
 )
 """At least one mutation for each invariant."""
 
@@ -46,7 +47,15 @@ def test_mutation_is_caught(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "name", ["ineligible-blocks-election", "eligibility-ignored", "period-lowered-too-early", "period-never-lowered"]
+    "name",
+    [
+        "ineligible-blocks-election",
+        "eligibility-ignored",
+        "period-lowered-too-early",
+        "period-never-lowered",
+        "one-member-diverges",
+        "checksum-not-restored",
+    ],
 )
 def test_plan_violates_the_targeted_invariant_only_with_the_mutation(name: str) -> None:
     mutation = MUTATIONS[name]

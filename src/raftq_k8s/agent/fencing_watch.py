@@ -16,6 +16,10 @@ from raftq_k8s.util.control_loop import ControlLoop
 
 _POLL_S = 1.0
 _ROLLED_BACK = "this member's volume is rolled back, so it takes no part in the cluster (see docs/recovery.md)"
+_DIVERGED = (
+    "this member's document differs from that of a majority of the voters, so it serves no data and takes no part in "
+    "the cluster (see docs/recovery.md#the-members-documents-differ)"
+)
 
 log = logging.getLogger(__name__)
 
@@ -43,10 +47,12 @@ class FencingWatch:
         if fenced is None:
             return False
         error = await self._record(fenced)
-        has_served = self._node.status().caught_up
+        status = self._node.status()
+        has_served = status.caught_up
         if fenced.kind == "removed":  # even without the record, the next process learns of a removal again
             return not has_served
-        self.waiting_for = f"{_ROLLED_BACK}. {self._describe_wait(error, has_served=has_served)}"
+        cause = _DIVERGED if status.fenced == "diverged" else _ROLLED_BACK
+        self.waiting_for = f"{cause}. {self._describe_wait(error, has_served=has_served)}"
         if error is not None:
             return False
         if not has_served and await self._has_leader(fenced.cluster, fenced.others):

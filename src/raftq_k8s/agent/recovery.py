@@ -26,7 +26,7 @@ from raftq_k8s.api.agent import Diagnostics, OperationRefused
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.status import NodeStatus
+from raftq_k8s.node.status import OTHER_HISTORY, NodeStatus
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
 from raftq_k8s.storage.offline import archive_volume, copy_to_archive
 from raftq_k8s.storage.sqlite import SqliteVolume
@@ -139,7 +139,7 @@ class LocalAgentOperations:
         def empty_volume() -> None:
             self._check_objection()
             restrict_join(self._data, new)  # this comes first, because an empty volume joins any cluster that it finds
-            kind = "rolled-back" if status.fenced == "rolled-back" else "left"  # `archive_watch.py` reports the former
+            kind = "rolled-back" if status.fenced in OTHER_HISTORY else "left"  # `archive_watch.py` reports the former
             folder = archive_volume(self._data, f"{status.cluster or 'no-cluster'}-{kind}")
             log.warning("joining cluster %s with an empty volume; the old volume was archived in %s", new, folder)
 

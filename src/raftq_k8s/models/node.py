@@ -94,8 +94,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     incarnation: Incarnation | None = None
     """Random ID of this member's volume. It changes if the volume is replaced or emptied."""
     fenced: str | None = None
-    """Why this process is permanently excluded from the cluster: `removed`, `rolled-back`, `stale-process` or
-    `version`. `None` if it is not excluded.
+    """Why this process is permanently excluded from the cluster: `removed`, `rolled-back`, `diverged` (its document
+    differs from the majority's), `stale-process` or `version`. `None` if it is not excluded.
     """
     other_clusters: dict[MemberId, ClusterId] = msgspec.field(default_factory=dict)
     """Peers that belong to another cluster and were seen in the last 60 seconds. Maps each peer's name to the ID of

@@ -114,7 +114,7 @@ class Members:
         running.enqueue(partial(running.driver.remove_member, running.driver.identity.member))
 
     def stay_out(self) -> None:
-        """Stop taking part in the cluster, because an earlier process has found this node's volume rolled back."""
+        """Stop taking part in the cluster, because an earlier process has found that its volume does not fit."""
         running = self._running() or errors.raise_not_started()
-        rejection = Rejection("rolled-back", "an earlier process has found that its volume is rolled back")
+        rejection = Rejection("rolled-back", "an earlier process has found that its volume is rolled back or differs")
         running.enqueue(partial(running.driver.rejected_by, running.driver.identity, rejection))

@@ -23,7 +23,7 @@ from raftq_k8s.node.actions import Actions, Token
 from raftq_k8s.node.driver import Driver
 from raftq_k8s.node.driver_io import DriverEvent, PeerIO, VolumeIO, set_result
 from raftq_k8s.node.proposals import Proposal
-from raftq_k8s.node.status import RaftRole, announced_role, describe_fencing
+from raftq_k8s.node.status import OTHER_HISTORY, RaftRole, announced_role, describe_fencing
 from raftq_k8s.node.transport import ProposalRejected, Transport
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected
@@ -244,7 +244,7 @@ class RunningNode:
 
     def _report_rollback(self) -> None:
         fenced = self.driver.fenced
-        if fenced is not None and fenced.kind == "rolled-back" and not self._has_reported_rollback:
+        if fenced is not None and fenced.kind in OTHER_HISTORY and not self._has_reported_rollback:
             self._has_reported_rollback = True
             _log.error(describe_fencing(fenced))
 

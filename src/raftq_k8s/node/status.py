@@ -12,6 +12,7 @@ from raftq_k8s.models.node import TransferCause as TransferCause
 from raftq_k8s.raft.membership import Member, Rejection, decode_membership
 from raftq_k8s.raft.messages import Entry
 from raftq_k8s.raft.output import LeadershipState
+from raftq_k8s.raft.progress import Difference
 from raftq_k8s.raft.types import NEVER, NO_TERM, Incarnation, Index, Instant, MemberId, Milliseconds, Term
 from raftq_k8s.storage.volume import DiskSpace
 
@@ -38,6 +39,8 @@ NO_LEADERSHIP = LeadershipState("follower", NO_TERM, None, established=False)
 
 UNSTARTED = NodeStatus(MemberId(""), waiting_for="waiting for serviceStarted to be dispatched")
 STOPPED_ON_FULL_VOLUME: Final = "this member has stopped because its volume is full; free some space on the volume"
+OTHER_HISTORY: Final = ("rolled-back", "diverged")
+"""The values of `fenced` for a volume that may have other writes than its cluster."""
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -155,10 +158,11 @@ def describe_fencing(rejection: Rejection) -> str:
             "agent until it is accepted, but that may lose writes. If another process uses the volume, stop this one. "
             "If only this volume is an old copy, replace it (see docs/recovery.md#one-volume-is-lost)"
         )
-    if rejection.kind == "rolled-back":
+    if rejection.kind in OTHER_HISTORY:
         return (
-            f"{excluded}: {rejection.reason}. This member can rejoin only with an empty volume. An agent archives the "
-            "volume itself, and raftq status shows what it waits for (see docs/recovery.md)"
+            f"{excluded}: {rejection.reason}. This member can rejoin only after its data has moved to an archive. Do "
+            "not delete that data, which may be the only copy of a write. An agent archives the volume itself, and "
+            "raftq status shows what it waits for (see docs/recovery.md)"
         )
     return f"{excluded}: {rejection.reason}"
 
@@ -168,6 +172,17 @@ def describe_contradicting_leader(leader: MemberId) -> str:
         f"the log of the leader {leader} contradicts what this member has committed, so this member ignores it. The "
         f"volume of {leader} is probably a restored copy from another history. If this lasts, stop {leader}, so that "
         "the other members can elect a leader (see docs/recovery.md)"
+    )
+
+
+def describe_differences(differences: Mapping[MemberId, Difference]) -> str:
+    if not differences:
+        return "a majority of the voters has this member's document, so this member serves data again"
+    others = " and ".join(f"{name} at log index {each.index}" for name, each in sorted(differences.items()))
+    return (
+        f"this member's document differs from that of {others}, so it serves no data until a majority of the voters "
+        "agrees with one side. Start all members with this version of raftq. If that does not help, choose a document "
+        "yourself (see docs/recovery.md#the-members-documents-differ)"
     )
 
 

@@ -23,7 +23,7 @@ class VersionRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.oldest <= other.newest and other.oldest <= self.newest
 
 
-SUPPORTED_VERSIONS = VersionRange(1, 4)
+SUPPORTED_VERSIONS = VersionRange(1, 5)
 
 UPLOAD_VERSION = 2
 """Lowest cluster version at which the log may contain uploads of large documents."""
@@ -36,6 +36,9 @@ RELAY_VERSION = 4
 
 This depends only on the two members and stores nothing, so the cluster version is never raised to it.
 """
+
+CHECKSUM_VERSION = 5
+"""Lowest protocol version with which a member compares checksums. The cluster version is never raised to it either."""
 
 
 class RaftConfig(msgspec.Struct, frozen=True):

@@ -17,6 +17,7 @@ every entry point first checks the deadlines that have passed.
 | `joining` | joining and leaving; automatic membership changes |
 | `handshake` | which processes a member talks to |
 | `restored_copies` | how a member notices that its volume is from another history |
+| `checksums` | how members notice that their documents differ; who stops then |
 | `other_clusters` | no election while the peers belong to two conflicting clusters |
 | `bootstrap` | first configuration of a cluster; recovery |
 | `config` | timing and limits; clusters whose members run different versions |
@@ -27,6 +28,7 @@ every entry point first checks the deadlines that have passed.
 from collections.abc import Collection, Sequence
 
 from raftq_k8s.raft import (
+    checksums,
     crash_evidence,
     election,
     handshake,
@@ -46,6 +48,7 @@ from raftq_k8s.raft.membership import ConfigurationChange, Hello, Identity, Memb
 from raftq_k8s.raft.messages import (
     AppendEntries,
     AppendResponse,
+    Checksum,
     Entry,
     JoinRequest,
     JoinResponse,
@@ -174,6 +177,8 @@ class Consensus:
             return
         if not is_valid(message):
             state.count_ignored("invalid-message")
+            return
+        if not checksums.admits(state, message):
             return
         match message:
             case AppendEntries() | SnapshotChunk() if not restored_copies.admits(state, message, now):
@@ -428,10 +433,14 @@ class Consensus:
         reconfiguration.on_commit_advanced(state, now)
         reads.confirm_reads(state, now)
 
-    def applied(self, index: Index) -> None:
-        """Record that the state machine has applied all entries up to `index`."""
+    def applied(self, index: Index, checksum: int = 0) -> None:
+        """Record that the state machine has applied all entries up to `index`, and its document's checksum there.
+
+        Call this for `next_comparison` too, or that comparison is skipped.
+        """
         state = self.state
         state.applied = max(state.applied, index)
+        checksums.applied(state, Checksum(index, checksum))
         state.log.trim(state.applied, state.config.cached_log_bytes)
         election.resume_after_loading(state)
 
@@ -494,6 +503,12 @@ class Consensus:
             return None
         until = lease.lease_until(self.state, role)
         return None if until == NEVER else until
+
+    @property
+    def next_comparison(self) -> Index | None:
+        """The index for which a leader's checksum is waiting, or `None`."""
+        expected = self.state.comparison.expected
+        return None if expected is None else expected.index
 
     @property
     def transfer_target(self) -> MemberId | None:

@@ -12,7 +12,7 @@ from typing import TypeAlias
 import msgspec
 
 from raftq_k8s.raft.membership import Membership, decode_membership
-from raftq_k8s.raft.types import NO_TRANSFER, Incarnation, Index, MemberId, Milliseconds, Term, TransferId
+from raftq_k8s.raft.types import NO_INDEX, NO_TRANSFER, Incarnation, Index, MemberId, Milliseconds, Term, TransferId
 
 
 class EntryKind(IntEnum):
@@ -44,6 +44,13 @@ class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
     """Size of the snapshot in bytes."""
     checksum: int
     """CRC-32 of the whole snapshot."""
+
+
+class Checksum(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The checksum of a member's document after the log was applied up to `index`."""
+
+    index: Index
+    value: int
 
 
 class VoteRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="vote?"):
@@ -102,6 +109,10 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
 
     Voters treat vote requests of that transfer, and of earlier ones, as ordinary vote requests.
     """
+    checksum: Checksum | None = None
+    """Checksum of the leader's document, or `None` while a member cannot compare checksums."""
+    agreed_index: Index = NO_INDEX
+    """Last index at which the leader knows that a quorum had the same document as itself."""
 
 
 class AppendResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="append!"):
@@ -129,6 +140,8 @@ class AppendResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
 
     Only responses with this flag extend the leader lease.
     """
+    agreed_index: Index = NO_INDEX
+    """Last index at which the sender's document had the checksum that the leader of `term` sent."""
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="timeout-now"):
@@ -278,7 +291,7 @@ def is_valid(message: Message) -> bool:
             return _is_valid_append(message)
         case AppendResponse():
             return _is_duration(message.vote_refusal_period) and _are_counts(
-                message.round, message.index, message.hint_index, message.hint_term
+                message.round, message.index, message.hint_index, message.hint_term, message.agreed_index
             )
         case TimeoutNow():
             return 0 < message.transfer_id < _MAX_COUNT
@@ -321,7 +334,9 @@ def _is_valid_append(append: AppendEntries) -> bool:
     Its entries must have consecutive indices. Their terms must not decrease or exceed the leader's term.
     """
     counts = (append.round, append.previous_index, append.previous_term, append.commit, append.cancelled_transfer)
-    if not _are_counts(*counts):
+    if not _are_counts(*counts, append.agreed_index):
+        return False
+    if append.checksum is not None and not 0 <= append.checksum.index <= append.commit:
         return False
     if append.previous_term > append.term or (append.previous_index == 0) != (append.previous_term == 0):
         return False

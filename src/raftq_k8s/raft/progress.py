@@ -10,7 +10,8 @@ This module holds only data. The modules in parentheses contain the rules that u
 - `IncomingSnapshot`: a snapshot that this member receives (`snapshots`);
 - `CrashEvidence`: whether the last leader has crashed (`crash_evidence`);
 - `PeerHistory`: what is needed to detect a rolled-back volume (`handshake`);
-- `StoredHistory`: what a member needs to detect that its own volume is a copy (`restored_copies`).
+- `StoredHistory`: what a member needs to detect that its own volume is a copy (`restored_copies`);
+- `Comparison`, `Difference`: whether this member's document is that of the others (`checksums`).
 """
 
 from collections import deque
@@ -22,7 +23,7 @@ import msgspec
 
 from raftq_k8s.raft import types
 from raftq_k8s.raft.membership import Hello, Identity, Member
-from raftq_k8s.raft.messages import SnapshotMetadata
+from raftq_k8s.raft.messages import Checksum, SnapshotMetadata
 from raftq_k8s.raft.output import ConfirmedRead, FailedRead, LoadChunk, LoadEntries, ReadContext, ReadFailure
 from raftq_k8s.raft.persistence import KnownProcess
 from raftq_k8s.raft.quorum import Configuration
@@ -67,12 +68,14 @@ class Progress:
 
     __slots__ = (
         "_in_flight", "_in_flight_bytes", "_max_inflight", "_max_inflight_bytes", "_probe_sent", "_unsynced",
-        "_unsynced_bytes", "load", "match_index", "mode", "next_index", "snapshot",
+        "_unsynced_bytes", "agreed_index", "load", "match_index", "mode", "next_index", "snapshot",
     )  # fmt: skip
 
     def __init__(self, next_index: Index, max_inflight: int, max_inflight_bytes: int) -> None:
         self.match_index = NO_INDEX
         """Last index up to which the peer has this leader's log on stable storage."""
+        self.agreed_index = NO_INDEX
+        """Last index at which the peer had the same document as this leader."""
         self.next_index = next_index
         """Index of the next entry to send to the peer."""
         self.mode = ReplicationMode.PROBE
@@ -367,6 +370,9 @@ class Leader:
         self.transfer: LeadershipTransfer | None = None
         self.last_transfer = types.NO_TRANSFER
         self.uncommitted_bytes = 0
+        self.sends_checksums = False
+        self.agreed_index = NO_INDEX
+        """Last index at which a quorum is known to have had the same document as this leader."""
 
 
 Role: TypeAlias = Follower | PreCandidate | Candidate | Leader
@@ -441,6 +447,27 @@ class StoredHistory(msgspec.Struct):
     processes: dict[Member, KnownProcess]
     contradicting_leader: Identity | None = None
     """The latest leader with an uncommitted entry that contradicts what this member has committed."""
+
+
+class Difference(msgspec.Struct, frozen=True):
+    """The process `boot` of a peer had another document than this member at `index`."""
+
+    boot: types.BootId
+    index: Index
+
+
+class Comparison(msgspec.Struct):
+    """This member's checksum, and the results of comparing it with those of leaders."""
+
+    own: Checksum = Checksum(NO_INDEX, 0)
+    term: Term = types.NO_TERM
+    leader: Identity | None = None
+    """The leader of `term`. The next two fields refer to it."""
+    expected: Checksum | None = None
+    """A checksum of that leader, for an index that this member has yet to apply."""
+    agreed_index: Index = NO_INDEX
+    differences: dict[MemberId, Difference] = {}
+    """The peers whose documents have differed. While there are any, this member serves no data."""
 
 
 class PeerHistory:

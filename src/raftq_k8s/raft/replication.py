@@ -16,7 +16,7 @@ the log the peer gets a snapshot (`snapshots`).
 
 from collections.abc import Sequence
 
-from raftq_k8s.raft import lease, snapshots
+from raftq_k8s.raft import checksums, lease, snapshots
 from raftq_k8s.raft.log import encoded_size
 from raftq_k8s.raft.messages import AppendEntries, AppendResponse, Entry, EntryKind
 from raftq_k8s.raft.output import LoadEntries
@@ -40,6 +40,7 @@ The windows of more peers can already fill a shared link of 20 Mbit/s for long e
 def send_round(state: RaftState, leader: Leader, now: Instant) -> None:
     """Send a heartbeat to every peer. Also send each peer the entries that it lacks, within its in-flight limits."""
     lease.start_round(state, leader, now)
+    checksums.start_round(state, leader)
     for peer in state.peers:
         sent = replicate(state, leader, peer)
         if not (sent and leader.progress[peer].mode is ReplicationMode.PROBE):
@@ -115,6 +116,8 @@ def _send(state: RaftState, leader: Leader, peer: MemberId, entries: tuple[Entry
             state.commit,
             entries,
             state.cancelled_transfer,
+            state.comparison.own if leader.sends_checksums else None,
+            leader.agreed_index,
         )
     )
 
@@ -143,6 +146,7 @@ def on_append_response(state: RaftState, response: AppendResponse, now: Instant)
     progress = leader.progress[response.source]
     if response.success:
         progress.record_acknowledged(response.index)
+        progress.agreed_index = max(progress.agreed_index, response.agreed_index)
         if len(state.peers) <= _MAX_PEERS_TO_SEND_AHEAD:
             progress.record_received(response.round, state.config.max_unsynced_bytes)
         advance_commit(state, now)
@@ -232,6 +236,7 @@ def _success(state: RaftState, append: AppendEntries, index: Index) -> AppendRes
         NO_TERM,
         state.config.vote_refusal_period,
         state.config.lease_reads,
+        checksums.agreed_index(state),
     )
 
 

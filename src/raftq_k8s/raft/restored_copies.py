@@ -11,12 +11,13 @@ and would accept the leader's appends although its data differs:
    the process that the volume has recorded. A volume records a process before it stores any entry from it
    (`handshake`), and every process is new after a restore.
 
-The member then counts as rolled back, and is fenced. The checks end once the member has caught up, so they never stop a
-member that serves. They change no term and no vote.
+The member then counts as rolled back, and is fenced. These checks end once the member has caught up, so they never stop
+a member that serves. They change no term and no vote.
 
-They can miss a copy. The handshake overwrites the recorded process, so a restart erases the evidence for rule 2, and a
-second election gives the leader a term that the copy does not have. Nor can they tell which history is the better one:
-if a single old copy has helped to elect a leader that lacks writes, the members that have those writes stop.
+They can miss a copy, which only `checksums` then exposes. The handshake overwrites the recorded process, so a restart
+erases the evidence for rule 2, and a second election gives the leader a term that the copy does not have. Nor can they
+tell which history is the better one: if a single old copy has helped to elect a leader that lacks writes, the members
+that have those writes stop.
 """
 
 from raftq_k8s.raft.membership import Member, Rejection

@@ -36,8 +36,8 @@ class RaftState:
     __slots__ = (
         "_apply_after", "_compacting", "_finalized_snapshot", "_handshakes", "_installing", "_keep_after",
         "_known_leader", "_load_requests", "_loaded_entries", "_loads_in_progress", "_messages", "_snapshot_to_install",
-        "accepted", "applied", "applying", "commit", "config", "configuration", "configurations", "connected",
-        "crash_evidence", "election_at", "elections", "eligible", "fenced", "identity", "ignored_messages",
+        "accepted", "applied", "applying", "commit", "comparison", "config", "configuration", "configurations",
+        "connected", "crash_evidence", "election_at", "elections", "eligible", "fenced", "identity", "ignored_messages",
         "incoming_snapshot", "is_voter", "known_processes", "known_processes_changed", "last_cancelled_transfer",
         "leader_changes", "leave_request_at", "log", "longest_refusal_period", "me", "meets_peers_until", "now",
         "other_members", "outbox", "own_votes", "paused", "peer_histories", "peers", "protocol_versions", "reads",
@@ -178,6 +178,7 @@ class RaftState:
         self.applying = self._apply_after
         """Index of the last entry that was passed to the state machine. It may not have been applied yet."""
         self.applied = NO_INDEX
+        self.comparison = progress.Comparison()
         self._load_requests: list[output.LoadRequest] = []
         self._loads_in_progress: set[LoadEntries] = set()
         self._loaded_entries: tuple[Entry, ...] = ()

@@ -25,8 +25,9 @@ why a rejected command is rolled back instead of being checked first. After chan
 """
 
 from collections.abc import Callable, Iterator
-from itertools import chain
+from itertools import chain, repeat
 from typing import Final, TypeAlias, TypeVar
+from zlib import crc32
 
 import msgspec
 
@@ -84,6 +85,7 @@ class _Undo(msgspec.Struct, gc=False):
 
     length: int
     last_page: str
+    checksum: int
     pages: dict[str, _Page | None] = {}
     buckets: dict[int, str] = {}
     large_values: dict[str, bytes | None] = {}
@@ -137,13 +139,15 @@ class CowMap:
 
         Raising it updates all keys in constant time.
         """
+        self.checksum = 0
+        """The sum of the CRCs of `key FE value` for all keys. It does not depend on the order of the writes."""
         self._length = 0
         self._buckets: dict[int, str] = {}
         self._large_values: dict[str, bytes] = {}
         self._last_page = _Page(_page_name(0), [b""])
         self._pages = {self._last_page.name: self._last_page}
         self._pages_created = 1
-        self._undo = _Undo(0, self._last_page.name)
+        self._undo = _Undo(0, self._last_page.name, 0)
 
     def __len__(self) -> int:
         return self._length
@@ -183,6 +187,8 @@ class CowMap:
             former = packed or self._large_values[key]
             if merge and value is not None and (value := merge(key, former, value)) is None:
                 return former
+            key_crc = crc32(head[1:])
+            self.checksum += (0 if value is None else crc32(value, key_crc)) - crc32(former, key_crc)
             if not packed:
                 self._undo.large_values.setdefault(key, self._large_values.pop(key))
             if value is None:
@@ -200,6 +206,7 @@ class CowMap:
         if merge and value is not None:
             value = merge(key, None, value)
         if value is not None:
+            self.checksum += crc32(value, crc32(head[1:]))
             address = self._append(head + self._pack(key, value, revision))
             self._undo.buckets.setdefault(bucket, entries)
             self._buckets[bucket] = f"{entries}{fingerprint}{address}"
@@ -211,11 +218,15 @@ class CowMap:
 
         Return a key that now occurs twice, in which case the map must be discarded, or `None`.
         """
+        if not items:
+            return None
+        keys, values, revisions = zip(*items, strict=True)
+        encoded_keys = list(map(str.encode, keys))
         addresses: list[str] = []
-        for segment in _split_into_segments(self._encode(items)):
+        for segment in _split_into_segments(self._encode(keys, encoded_keys, values, revisions)):
             addresses += [self._append(segment)] * segment.count(0xFF)
         buckets = self._buckets
-        for (key, _, _), address in zip(items, addresses, strict=True):
+        for key, address in zip(keys, addresses, strict=True):
             code = hash(key) & _HASH_MASK
             bucket = code & _BUCKET_MASK
             fingerprint = chr(code >> _BITS | _HIGH_BIT)
@@ -224,6 +235,7 @@ class CowMap:
             if fingerprint in entries and self._count_records(key, bucket, fingerprint) > 1:
                 return key
         self._length += len(items)
+        self.checksum += sum(map(crc32, values, map(crc32, repeat(b"\xfe"), map(crc32, encoded_keys))))
         self.commit()
         return None
 
@@ -232,7 +244,7 @@ class CowMap:
         for name in self._undo.pages:
             if name != self._last_page.name:
                 self._shrink(self._pages[name])
-        self._undo = _Undo(self._length, self._last_page.name)
+        self._undo = _Undo(self._length, self._last_page.name, self.checksum)
 
     def roll_back(self) -> None:
         """Undo the writes since the last commit, including their effect on the order of the keys."""
@@ -242,7 +254,8 @@ class CowMap:
         self._buckets.update(undo.buckets)
         self._length = undo.length
         self._last_page = self._pages[undo.last_page]
-        self._undo = _Undo(undo.length, undo.last_page)
+        self.checksum = undo.checksum
+        self._undo = _Undo(undo.length, undo.last_page, undo.checksum)
 
     def freeze(self) -> FrozenMap:
         """Return a snapshot that later writes do not change. No key or value is copied."""
@@ -258,17 +271,16 @@ class CowMap:
             segments[page.name, position] = page.segments[position]
         return b"".join(segments.values()).count(b"\xff" + key.encode() + b"\xfe")
 
-    def _encode(self, items: list[KeyItem]) -> bytes:
-        """Return the records of the items. If `_pack` would keep all values in them, encode all in one step."""
-        if not items:
-            return b""
-        keys, values, revisions = zip(*items, strict=True)
+    def _encode(
+        self, keys: tuple[str, ...], encoded_keys: list[bytes], values: tuple[bytes, ...], revisions: tuple[int, ...]
+    ) -> bytes:
+        """Return the records of the keys. If `_pack` would keep all values in them, encode all in one step."""
         tails: Iterator[bytes]
         if all(values) and max(map(len, values)) <= MAX_PACKED_BYTES and b"".join(values).isascii():
             tails = map(b"\xfe".join, zip(values, msgspec.json.encode(revisions)[1:-1].split(b","), strict=True))
         else:
             tails = map(self._pack, keys, values, revisions)
-        return b"\xff" + b"\xff".join(map(b"\xfe".join, zip(map(str.encode, keys), tails, strict=True)))
+        return b"\xff" + b"\xff".join(map(b"\xfe".join, zip(encoded_keys, tails, strict=True)))
 
     def _pack(self, key: str, value: bytes, revision: int) -> bytes:
         """Return `value FE revision` for the key's record. If a record cannot hold the value, store it separately."""

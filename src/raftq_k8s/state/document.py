@@ -10,6 +10,7 @@ order, and the size limit is the same on every member.
 from collections import deque
 from collections.abc import Iterator
 from typing import Final
+from zlib import crc32
 
 import msgspec
 
@@ -185,6 +186,14 @@ class Document:
     def revision(self) -> int:
         """Revision of the document's last change, or 0 if the document has never changed."""
         return self._changed
+
+    @property
+    def checksum(self) -> int:
+        """A 32-bit number that depends only on the keys and their values, and not on revisions or the keys' order.
+
+        Members of different releases compare it, so another formula needs a new `CHECKSUM_VERSION`.
+        """
+        return crc32(self._text) if self._keys is None else self._keys.checksum & 0xFFFF_FFFF
 
     @property
     def key_count(self) -> int:

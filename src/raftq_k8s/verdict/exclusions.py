@@ -1,4 +1,4 @@
-"""Finds the members that are excluded because their volumes are old copies, and says what helps.
+"""Finds the members that are excluded because their volumes are old copies or differ, and says what helps.
 
 Such a member looks like one that is cut off from the network, but needs another remedy.
 """
@@ -17,11 +17,16 @@ _ROLLED_BACK: Final = (
     "Such a member archives its volume and rejoins after the others have a leader. If it does not, raftq status shows "
     "what it waits for (see docs/recovery.md)"
 )
+_DIVERGED: Final = (
+    "The cause is a volume that was restored from a copy, or a bug. Restart such a member's agent, or delete its pod. "
+    "It then archives its volume, and gets the majority's document (see docs/recovery.md#the-members-documents-differ)"
+)
 _REMEDIES: Final = {
+    "diverged": ("stopped because the document differs from that of the majority", _DIVERGED),
     "stale-process": ("rejected for the volume's start counter", _RESTART),
     "rolled-back": ("stopped because the volume is rolled back", _ROLLED_BACK),
 }
-"""The cause and the remedy for each value of `fenced` that an old copy of a volume explains."""
+"""The cause and the remedy for each value of `fenced` that the contents of a volume explain."""
 
 
 class Exclusion(NamedTuple):

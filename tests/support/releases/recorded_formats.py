@@ -48,9 +48,9 @@ from raftq_k8s.kube.objects import (
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice
 from raftq_k8s.node.status import Failover
 from raftq_k8s.node.transport import ForwardResponse, PeerMessage, ProposalOutcome
-from raftq_k8s.raft.config import ELECTION_VERSION, RELAY_VERSION, UPLOAD_VERSION
+from raftq_k8s.raft.config import CHECKSUM_VERSION, ELECTION_VERSION, RELAY_VERSION, UPLOAD_VERSION
 from raftq_k8s.raft.membership import BootstrapRecord, Hello, Identity, Member, Membership
-from raftq_k8s.raft.messages import Entry, EntryKind, SnapshotMetadata
+from raftq_k8s.raft.messages import Checksum, Entry, EntryKind, SnapshotMetadata
 from raftq_k8s.raft.persistence import Compaction, HardState, KnownProcess, ReceivedChunk, Write
 from raftq_k8s.state import commands as c
 from raftq_k8s.state.machine import SNAPSHOT_FORMAT, StateMachine
@@ -78,8 +78,8 @@ FIELDS: dict[str, tuple[Any, ...]] = {
     "hello": (1, 1, Identity("c1", "m-0", "i0", 3, "b"), RECORD, "h:1", 5, "m-1", 9, True),
     "vote?": ("m-0", "m-1", 5, "i1", 9, 4, False, 6),
     "vote!": ("m-1", "m-0", 5, True, False, 12.5, 3.5),
-    "append?": ("m-0", "m-1", 5, 8, 7, 2, 6, ENTRIES, 6),
-    "append!": ("m-1", "m-0", 5, 8, True, 10, 9, 4, 250.0, True),
+    "append?": ("m-0", "m-1", 5, 8, 7, 2, 6, ENTRIES, 6, Checksum(6, 99), 4),
+    "append!": ("m-1", "m-0", 5, 8, True, 10, 9, 4, 250.0, True, 6),
     "timeout-now": ("m-0", "m-1", 5, 6),
     "read?": ("m-1", "m-0", 5, 77),
     "read!": ("m-0", "m-1", 5, 77, True, 10),
@@ -209,6 +209,14 @@ def relayed() -> Iterator[str]:
         yield _line(name, RelayMessage("m-1", "m-0", msgspec.msgpack.encode(payload)))
 
 
+def checksums() -> Iterator[str]:
+    """What members compare: the checksums of some documents."""
+    for text in (b"{}", b"[1]", '{"\u00e9":"red","a":{"b":1}}'.encode()):
+        machine = StateMachine(500)
+        machine.apply(1, c.encode(c.ReplaceDocument(text)))
+        yield f"checksum of {text.hex()}: {machine.document.checksum}"
+
+
 def volume() -> Iterator[str]:
     """What a volume holds: its tables and their rows."""
     with TemporaryDirectory() as folder, patch("secrets.token_hex", lambda _: "i0"):
@@ -320,10 +328,11 @@ def _line(name: str, value: Any) -> str:
 
 
 FORMATS = {
-    "messages-1.txt": messages,
+    f"messages-{CHECKSUM_VERSION}.txt": messages,
     f"uploads-{UPLOAD_VERSION}.txt": uploads,
     f"elections-{ELECTION_VERSION}.txt": elections,
     f"relayed-{RELAY_VERSION}.txt": relayed,
+    f"checksums-{CHECKSUM_VERSION}.txt": checksums,
     f"state-{SNAPSHOT_FORMAT}.txt": state,
     f"volume-{schema.FORMAT_VERSION}.txt": volume,
     "notes-1.txt": notes,

@@ -452,7 +452,7 @@ def test_58_hello_describes_the_volume() -> None:
 
 def test_63_hello_contains_the_supported_versions() -> None:
     plain = DriverCluster("a")["a"].driver.hello()
-    assert (plain.protocol_min, plain.protocol_max) == (1, 4)
+    assert (plain.protocol_min, plain.protocol_max) == (1, 5)
     config = msgspec.structs.replace(RaftConfig(), supported_versions=type(RaftConfig().supported_versions)(2, 3))
     later = DriverCluster("a", config=config)["a"].driver.hello()
     assert (later.protocol_min, later.protocol_max) == (2, 3)

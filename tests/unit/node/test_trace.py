@@ -41,6 +41,7 @@ READ_ONLY = {
     "bootstrap_proposal",
     "cluster_version",
     "consensus",
+    "document_differs",
     "fenced",
     "hello",
     "leadership",
