@@ -282,8 +282,11 @@ class RunningNode:
         except Exception as error:
             self._fail(error)
 
-    def _leadership_changed(self) -> None:
+    def wake_leadership_waiters(self) -> None:
         _wake_all(self.leadership_waiters)
+
+    def _leadership_changed(self) -> None:
+        self.wake_leadership_waiters()
         role = announced_role(self.driver.leadership)
         if role != self._role:
             self._role = role
