@@ -21,6 +21,7 @@ class FakeNode:
     def __init__(self):
         self._leadership = LeadershipState("follower", 0, None, False)
         self._changed = asyncio.Condition()
+        self._is_withheld = False
         self.quorum = True
         self.stopped = False
         self.leaderless_ms = 0.0
@@ -34,6 +35,9 @@ class FakeNode:
     @property
     def bootstrap_record(self):
         return BootstrapRecord(self.cluster, (Member("raftq-0", "volume"),), 1)
+
+    def withhold_leadership(self, is_withheld):
+        self._is_withheld = is_withheld
 
     def leadership(self):
         return self._leadership
@@ -67,7 +71,7 @@ class FakeNode:
             voters=VOTERS,
             quorum_left_ms=100.0 if self.quorum else 0.0,
             leaderless_ms=self.leaderless_ms,
-            established=self._leadership.established,
+            established=self._leadership.established and not self._is_withheld,
             connected=self.connected,
             other_clusters=self.other_clusters,
         )

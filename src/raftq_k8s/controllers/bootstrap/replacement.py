@@ -41,5 +41,6 @@ class ReplacementWatch:
         if replaced == self._announced:
             return
         self._announced = replaced
+        self._node.withhold_leadership(replaced is not None)  # Leases, singletons and applications then have no leader
         for listener in self._listeners:
             listener()

@@ -4,6 +4,7 @@ import pytest
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.common.suggestions import KubeContext
+from raftq_k8s.cli.doctor.cluster import check_members
 from raftq_k8s.cli.doctor.endpoints import check_endpoints, read_selecting_services
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
@@ -51,9 +52,12 @@ def test_unready_leader_is_one_error_that_names_the_services():
 
 def test_replaced_cluster_is_one_error_with_the_way_back():
     waiting = {number: {"waiting_for": "kubectl patch"} for number in range(3)}
-    view = cluster(by_member=waiting, routing_problems=(describe_replacement("new"),))
+    view = cluster(
+        by_member=waiting, label=LabelReport(labelled_leaders=0), routing_problems=(describe_replacement("new"),)
+    )
     [finding] = check_routing(view, [routed("raftq-leader"), routed("shop-web")])
     assert (finding.state, finding.advice) == (Severity.ERROR, "kubectl patch")
+    assert {"label", "members"}.isdisjoint(each.check for each in check_members(view, {}))
 
 
 def test_transfer_is_advised_only_to_a_healthy_follower():

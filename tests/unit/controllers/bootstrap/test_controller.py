@@ -53,6 +53,7 @@ class FakeNode:
         self.bootstrap = Bootstrap(identity(name), RULE, ClusterId(f"by-{name}"), Term(1))
         self.leading_term: Term | None = None
         self.leaderless = False
+        self.is_withheld = False
         self.waiting_for: str | None = None
         self.other_clusters: dict[MemberId, ClusterId] = {}
         self.lookups: list[RecordLookup] = []
@@ -79,12 +80,15 @@ class FakeNode:
     def blank_nodes(self) -> frozenset[Member]:
         return self.bootstrap.blank_nodes
 
+    def withhold_leadership(self, is_withheld: bool) -> None:
+        self.is_withheld = is_withheld
+
     def observe_bootstrap(self, lookup: RecordLookup) -> None:
         self.lookups.append(lookup)
         self.bootstrap.record_looked_up(lookup)
 
     def status(self) -> NodeStatus:
-        leads = self.leading_term is not None
+        leads = self.leading_term is not None and not self.is_withheld
         return msgspec.structs.replace(
             UNSTARTED,
             cluster=self.bootstrap.record.cluster if self.bootstrap.record else None,
