@@ -381,8 +381,7 @@ def test_guide_adds_a_volume_to_a_running_application(terminal: Terminal, image:
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_guide_tries_a_change_in_one_pod_and_rolls_back_a_stuck_rollout(terminal: Terminal, image: Image) -> None:
     release, values = terminal.release, web_server(image.name)
-    apply, repair, _, history, roll_back, wait, save_values, transfer, *_ = commands_of(CHANGES)
-    assert repair == APPLY_WITHOUT_WAITING  # with --wait, Helm 4 fails while an old pod crashes
+    apply, _, _, history, roll_back, wait, save_values, transfer, *_ = commands_of(CHANGES)
     [container] = values["extraContainers"]
 
     def changed_pods() -> list[str]:

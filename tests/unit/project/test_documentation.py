@@ -121,7 +121,8 @@ def test_no_documented_command_reuses_the_values_of_a_helm_release() -> None:
 def test_every_documented_helm_command_for_raftq_applies_the_values_file_and_no_other_values() -> None:
     text = "\n".join(block.commands for block in command_blocks()).replace("\\\n", "")
     commands = re.findall(r"^helm (?:install|upgrade) [^|\n]*deploy/helm/raftq [^|\n]*", text, re.MULTILINE)
-    assert {each.strip() for each in commands} == {APPLY, f"{APPLY} --create-namespace", f"{APPLY} --dry-run=server"}
+    variants = {f"{APPLY} --create-namespace", f"{APPLY} --dry-run=server", APPLY.replace(" --wait", "")}
+    assert {each.strip() for each in commands} == {APPLY, *variants}
 
 
 def test_every_exception_is_needed() -> None:
@@ -134,3 +135,9 @@ def test_what_needs_a_cluster_says_so() -> None:
     needs = re.compile(r"\b(kubectl|helm|kind|docker|cluster-up)\b|--service ")
     blocks = [block for block in command_blocks() if any(block.matches(place) for place in NEED_A_CLUSTER)]
     assert [block for block in blocks if not needs.search(block.commands)] == []
+
+
+def test_documented_repair_does_not_wait() -> None:
+    """With `--wait`, Helm 4 reports a correct repair as failed while an old pod crashes."""
+    section = (REPOSITORY / "docs" / "change-your-application.md").read_text().partition("## Roll back")[2]
+    assert APPLY.replace(" --wait", "") in section.splitlines()
