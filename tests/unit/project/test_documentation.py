@@ -139,5 +139,5 @@ def test_what_needs_a_cluster_says_so() -> None:
 
 def test_documented_repair_does_not_wait() -> None:
     """With `--wait`, Helm 4 reports a correct repair as failed while an old pod crashes."""
-    section = (REPOSITORY / "docs" / "change-your-application.md").read_text().partition("## Roll back")[2]
+    section = (ROOT / "docs" / "change-your-application.md").read_text().partition("## Roll back")[2]
     assert APPLY.replace(" --wait", "") in section.splitlines()
