@@ -6,9 +6,9 @@ length of the run. Unlike a node, the observer can read every disk, and remember
 
 from collections.abc import Sequence
 
+from raftq_k8s.node.exclusion import describe_differences
 from raftq_k8s.node.transport import PeerMessage, ProposalOutcome, ProposalRejected, ProposalUnknown
 from raftq_k8s.raft.lease import quorum_until
-from raftq_k8s.node.status import describe_differences
 from raftq_k8s.raft.messages import (
     AppendEntries,
     AppendResponse,

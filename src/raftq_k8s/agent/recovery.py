@@ -25,8 +25,9 @@ from raftq_k8s.agent.startup_tasks import (
 from raftq_k8s.api.agent import Diagnostics, OperationRefused
 from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.node import offline_recovery
+from raftq_k8s.node.exclusion import OTHER_HISTORY
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.status import OTHER_HISTORY, NodeStatus
+from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
 from raftq_k8s.storage.offline import archive_volume, copy_to_archive
 from raftq_k8s.storage.sqlite import SqliteVolume

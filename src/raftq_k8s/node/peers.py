@@ -3,13 +3,9 @@
 The number of remembered non-members is limited, so that peers with made-up names cannot fill the memory or the log.
 """
 
-from collections.abc import Callable
-
-from raftq_k8s.node.status import MemberStatus
-from raftq_k8s.raft.consensus import Consensus
-from raftq_k8s.raft.membership import Hello, Identity, Member
+from raftq_k8s.raft.membership import Hello, Identity
 from raftq_k8s.raft.output import PeerAccepted, PeerRejected
-from raftq_k8s.raft.types import BootId, Instant, MemberId
+from raftq_k8s.raft.types import BootId, MemberId
 
 MAX_UNKNOWN_PEERS = 256
 
@@ -116,30 +112,3 @@ class KnownPeers:
     def http_address(self, member: MemberId | None) -> str | None:
         """Return the member's HTTP address as `host:port`, or `None` if it is unknown."""
         return (self._http_addresses.get(member) if member is not None else None) or None
-
-
-def member_statuses(
-    consensus: Consensus, peers: KnownPeers, connected: Callable[[MemberId], bool], now: Instant
-) -> tuple[MemberStatus, ...]:
-    """Return the status of each member, sorted by name. Uncommitted membership changes are included."""
-    state = consensus.state
-    followers = consensus.followers
-    membership = state.configuration.membership
-    last_index = state.log.last_index
-
-    def status_of(member: Member) -> MemberStatus:
-        follower = followers.get(member.name)
-        return MemberStatus(
-            name=member.name,
-            incarnation=member.incarnation,
-            kind="learner" if member in membership.learners else "voter",
-            connected=member.name == state.me or connected(member.name),
-            match_index=follower.match_index if follower is not None else None,
-            lag=last_index - follower.match_index if follower is not None else None,
-            rtt_ms=follower.round_trip if follower is not None else None,
-            last_seen_ms=now - follower.last_heard_at if follower is not None else None,
-            http_address=peers.http_address(member.name),
-            volume_full=peers.is_disk_full(member.name),
-        )
-
-    return tuple(map(status_of, membership.members))

@@ -22,8 +22,9 @@ from raftq_k8s.node import errors
 from raftq_k8s.node.actions import Actions, Token
 from raftq_k8s.node.driver import Driver
 from raftq_k8s.node.driver_io import DriverEvent, PeerIO, VolumeIO, set_result
+from raftq_k8s.node.exclusion import OTHER_HISTORY, describe_fencing
 from raftq_k8s.node.proposals import Proposal
-from raftq_k8s.node.status import OTHER_HISTORY, RaftRole, announced_role, describe_fencing
+from raftq_k8s.node.status import RaftRole, announced_role
 from raftq_k8s.node.transport import ProposalRejected, Transport
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected

@@ -9,10 +9,9 @@ from raftq_k8s.models.node import Failover as Failover
 from raftq_k8s.models.node import NodeStatus as NodeStatus
 from raftq_k8s.models.node import RaftRole as RaftRole
 from raftq_k8s.models.node import TransferCause as TransferCause
-from raftq_k8s.raft.membership import Member, Rejection, decode_membership
+from raftq_k8s.raft.membership import Member, decode_membership
 from raftq_k8s.raft.messages import Entry
 from raftq_k8s.raft.output import LeadershipState
-from raftq_k8s.raft.progress import Difference
 from raftq_k8s.raft.types import NEVER, NO_TERM, Incarnation, Index, Instant, MemberId, Milliseconds, Term
 from raftq_k8s.storage.volume import DiskSpace
 
@@ -39,8 +38,6 @@ NO_LEADERSHIP = LeadershipState("follower", NO_TERM, None, established=False)
 
 UNSTARTED = NodeStatus(MemberId(""), waiting_for="waiting for serviceStarted to be dispatched")
 STOPPED_ON_FULL_VOLUME: Final = "this member has stopped because its volume is full; free some space on the volume"
-OTHER_HISTORY: Final = ("rolled-back", "diverged")
-"""The values of `fenced` for a volume that may have other writes than its cluster."""
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -145,45 +142,6 @@ def describe_membership(entry: Entry) -> str:
         voters += f"; outgoing voters are {_names(membership.outgoing)}"
     learners = f"; learners are {_names(membership.learners)}" if membership.learners else ""
     return f"committed the cluster configuration in log entry {entry.index}: {voters}{learners}"
-
-
-def describe_fencing(rejection: Rejection) -> str:
-    if rejection.kind == "removed":
-        return f"{rejection.reason}; to let it join as a new member, restart its agent or delete its pod"
-    excluded = "this process no longer takes part in the cluster"
-    if rejection.kind == "stale-process":  # a peer's reason is cut to 123 bytes
-        return (
-            f"{excluded}, because a peer has seen another start on its volume. If all volumes were restored on "
-            "Kubernetes, use raftq salvage and raftq rebuild (see docs/restore-volumes.md). You can also restart this "
-            "agent until it is accepted, but that may lose writes. If another process uses the volume, stop this one. "
-            "If only this volume is an old copy, replace it (see docs/recovery.md#one-volume-is-lost)"
-        )
-    if rejection.kind in OTHER_HISTORY:
-        return (
-            f"{excluded}: {rejection.reason}. This member can rejoin only after its data has moved to an archive. Do "
-            "not delete that data, which may be the only copy of a write. An agent archives the volume itself, and "
-            "raftq status shows what it waits for (see docs/recovery.md)"
-        )
-    return f"{excluded}: {rejection.reason}"
-
-
-def describe_contradicting_leader(leader: MemberId) -> str:
-    return (
-        f"the log of the leader {leader} contradicts what this member has committed, so this member ignores it. The "
-        f"volume of {leader} is probably a restored copy from another history. If this lasts, stop {leader}, so that "
-        "the other members can elect a leader (see docs/recovery.md)"
-    )
-
-
-def describe_differences(differences: Mapping[MemberId, Difference]) -> str:
-    if not differences:
-        return "a majority of the voters has this member's document, so this member serves data again"
-    others = " and ".join(f"{name} at log index {each.index}" for name, each in sorted(differences.items()))
-    return (
-        f"this member's document differs from that of {others}, so it serves no data until a majority of the voters "
-        "agrees with one side. Start all members with this version of raftq. If that does not help, choose a document "
-        "yourself (see docs/recovery.md#the-members-documents-differ)"
-    )
 
 
 def describe_disk_full(is_full: bool, space: DiskSpace) -> str:

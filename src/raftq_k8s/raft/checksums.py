@@ -45,8 +45,8 @@ def admits(state: RaftState, message: Message) -> bool:
     """Return whether this node may process a message. Compare the checksum of an append, and fence this node if the
     append shows that it is outvoted.
     """
-    if isinstance(message, AppendEntries) and message.checksum is not None and message.term >= state.term:
-        _expect(state, message, message.checksum)
+    if isinstance(message, AppendEntries) and message.term >= state.term:
+        _expect(state, message)
     if not state.comparison.differences or not isinstance(message, _FROM_LEADERS_AND_CANDIDATES):
         return True
     difference = state.comparison.differences.get(message.source)
@@ -66,18 +66,13 @@ def applied(state: RaftState, own: Checksum) -> None:
     _compare(state)
 
 
-def agreed_index(state: RaftState) -> Index:
-    """Return the last index at which this node's document was equal to that of the current term's leader."""
-    return state.comparison.agreed_index if state.comparison.term == state.term else NO_INDEX
-
-
-def _expect(state: RaftState, append: AppendEntries, checksum: Checksum) -> None:
+def _expect(state: RaftState, append: AppendEntries) -> None:
     comparison = state.comparison
     if comparison.term != append.term:
         comparison.term, comparison.leader = append.term, state.accepted[append.source]
         comparison.agreed_index, comparison.expected = NO_INDEX, None
     if comparison.expected is None:  # replacing it would keep a lagging member from ever comparing
-        comparison.expected = checksum
+        comparison.expected = append.checksum
         _compare(state)
     if comparison.differences:
         _end_doubt(state, min(comparison.agreed_index, append.agreed_index))

@@ -236,7 +236,7 @@ def _success(state: RaftState, append: AppendEntries, index: Index) -> AppendRes
         NO_TERM,
         state.config.vote_refusal_period,
         state.config.lease_reads,
-        checksums.agreed_index(state),
+        state.comparison.agreed_index,
     )
 
 

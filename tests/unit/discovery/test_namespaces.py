@@ -41,3 +41,4 @@ async def test_original_hears_neither_of_a_copy_nor_of_its_rejection(dialer):
         await until(lambda: original.transport.invalid_frames["foreign"] >= 2, "two refused attempts")
 
         assert (original.hellos, original.rejections) == ([], [])
+        assert original.transport.remote_host(B) is None  # HTTP requests to the member would go there

@@ -120,31 +120,72 @@ def test_leader_that_lasts_on_a_member_that_has_not_compared_stops_nobody():
     assert stopped(cluster) == {leader: "diverged"}
 
 
-def test_read_that_waits_for_the_compared_entry_gets_no_answer_from_a_differing_member():
+def test_two_pairs_that_differ_serve_nothing_without_the_fifth_member():
+    cluster, leader = serving("abcde")
+    absent, odd, *_ = cluster.others(leader)
+    cluster.cut.add(absent)
+
+    plant(cluster, {leader: b'"ann"', odd: b'"ann"'})
+    cluster.advance(60_000)
+
+    assert (stopped(cluster), refusing(cluster)) == ({}, set("abcde") - {absent})
+
+
+def test_restarted_member_gets_a_new_chance():
+    """The planted value is only in memory, so the restart removes it."""
+    cluster, leader = serving()
+    right, absent = cluster.others(leader)
+    cluster.cut.add(absent)
+    cluster[right].driver.set_eligible(False, cluster.now)
+    plant(cluster, {leader: b'"ann"'})
+    cluster.advance(5_000)
+    assert right in refusing(cluster)
+
+    cluster.restart(leader)
+    cluster.advance(5_000)
+
+    assert (stopped(cluster), refusing(cluster)) == ({}, set())
+    assert cluster[right].driver.leadership.leader == leader
+
+
+def with_ann(entry):
+    return msgspec.structs.replace(entry, command=entry.command.replace(b"bob", b"ann"))
+
+
+def test_member_that_applies_many_entries_at_once_compares_at_the_first_checksum():
     cluster, leader = serving()
     odd = cluster.others(leader)[0]
     cluster.cut.add(odd)
-    plant(cluster, {odd: b'"ann"'})
-    cluster.submit(leader, encode(DeleteKey("next")))
-    token = cluster.read(odd)
+    cluster[leader].history.clear()
+    for command in (PUT, encode(DeleteKey("seat"))):
+        cluster.submit(leader, command)
+        cluster.advance(10)
+    sent = [message for actions in cluster[leader].history for message in actions.messages.get(odd, ())]
+    changed = [msgspec.structs.replace(each, entries=tuple(map(with_ann, each.entries))) for each in sent]
 
-    cluster.cut.clear()
-    cluster.advance(6_000)
+    cluster[odd].driver.receive(cluster[leader].driver.identity, changed, cluster.now)
+    cluster.settle()
 
-    assert cluster[odd].reads[token] == ProposalRejected("no-leader")
+    assert refusing(cluster) == {odd}
 
 
-def test_member_that_starts_with_a_differing_document_never_counts_as_caught_up():
+def test_member_that_starts_with_a_differing_document_answers_no_read_and_never_counts_as_caught_up():
     """Its agent then archives the volume and rejoins, without waiting for an operator."""
     cluster, leader = serving()
     odd = cluster.others(leader)[0]
     entries = cluster[odd].volume.entries
-    entries[-1] = msgspec.structs.replace(entries[-1], command=encode(PutKey("seat", b'"ann"')))
-
-    cluster.restart(odd)
+    entries[-1] = with_ann(entries[-1])
+    cluster[odd].loads_complete = False
+    cluster.restart(odd, tail_bytes=0)
+    token = cluster.read(odd)
     cluster.advance(300)
 
+    cluster[odd].loads_complete = True
+    cluster.settle()
+    cluster.advance(6_000)
+
     assert stopped(cluster) == {odd: "diverged"}
+    assert cluster[odd].reads[token] == ProposalRejected("no-leader")
     assert not cluster[odd].driver.status(cluster.now).caught_up
 
 
