@@ -1,7 +1,6 @@
 """What members store and send has the format that was released under its number."""
 
 import json
-import subprocess
 import sys
 
 import pytest
@@ -18,6 +17,7 @@ from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import EndpointSlice, ObjectMeta, PodReference, Service, ServiceSpec
 from raftq_k8s.node.status import Failover
 from raftq_k8s.transport import frames
+from tests.support import processes
 from tests.support.releases.recorded_formats import FIELDS, FOLDER, FORMATS, sample
 from tests.support.releases.released_main import RELEASE, environment_of
 
@@ -51,7 +51,7 @@ def test_release_reads_messages_of_format_5_as_those_of_format_1():
     )
     command = [sys.executable, "-c", program, *(each.hex() for each in peer_messages(5).values())]
 
-    read = subprocess.check_output(command, env=environment_of(RELEASE), text=True)
+    read = processes.run(command, env=environment_of(RELEASE), capture_output=True, text=True, check=True).stdout
 
     assert read.split() == [each.hex() for each in peer_messages(1).values()]
 

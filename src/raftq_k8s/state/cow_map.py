@@ -220,6 +220,7 @@ class CowMap:
         """
         if not items:
             return None
+        keys: tuple[str, ...]
         keys, values, revisions = zip(*items, strict=True)
         encoded_keys = list(map(str.encode, keys))
         addresses: list[str] = []
