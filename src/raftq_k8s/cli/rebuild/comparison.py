@@ -4,14 +4,12 @@ Rules:
 
  1. Copies are compared only within one cluster ID, because each cluster has its own log.
  2. A copy is dropped only on proof that a saved copy has all its writes. A *write* is a log entry that changed the
-    document. The proof is the same document, or logs that agree up to the copy's last write. Whether a copy is valid,
-    archived or from a removed member makes no difference.
+    document. The proof is the same document, or logs and checksums that agree up to the copy's last write. Whether a
+    copy is valid, archived or from a removed member makes no difference.
  3. Raft's order (last term, then last index) cannot replace that proof: members that have run on old copies have the
     highest term, but not the newest writes. But the newest log in that order has every write that was acknowledged
     before the earliest copy was taken, so the copies that seem to contain it come first.
  4. Compaction removes the proof. A copy whose writes another one only seems to have is saved too, but comes last.
-
-The proof trusts that logs which agree in all the entries that both still have, including a write, also agreed before.
 
 A volume does not show which entries are committed, so a write that was never acknowledged can keep a copy.
 """
@@ -44,6 +42,8 @@ class Copy(msgspec.Struct, frozen=True, kw_only=True):
     """Indexes of the writes. Of those that a snapshot covers, only the latest write of each key is known."""
     revision: int
     """Index of the last write, or 0 if there is none."""
+    checksums: Mapping[int, int]
+    """The document's checksum at each revision from that of the snapshot on."""
     digest: str
     """Hash of the document and its revision."""
 
@@ -88,14 +88,15 @@ def _contains(copy: Copy, other: Copy) -> bool:
     """Return whether it is proven that `copy` has all writes of `other` (rule 2).
 
     A later entry in both logs proves nothing, because two histories can repeat a term, and agree in an entry that is
-    no write.
+    no write. Nor do equal entries suffice, because the documents may have differed before them.
     """
     if not _seems_to_contain(copy, other):
         return False
     if copy.digest == other.digest or other.revision == 0:
         return True
     shared = {index for index in other.entries if index <= other.revision and index in copy.entries}
-    return other.revision in shared and all(copy.entries[index] == other.entries[index] for index in shared)
+    is_comparable = other.revision in shared and other.revision in copy.checksums
+    return is_comparable and all(copy.entries[index] == other.entries[index] for index in shared)
 
 
 def _seems_to_contain(copy: Copy, other: Copy) -> bool:
@@ -111,7 +112,9 @@ def count_missing_writes(copy: Copy, other: Copy) -> int:
         return 0
     missing = sum(_lacks(copy, other, index) for index in other.writes)
     lacks_last_write = other.revision >= copy.revision  # at one revision, the documents differ
-    return max(missing, int(lacks_last_write))
+    checksum = other.checksums[other.revision]
+    has_differed = copy.checksums.get(other.revision, checksum) != checksum
+    return max(missing, int(lacks_last_write or has_differed))
 
 
 def _lacks(copy: Copy, other: Copy, index: int) -> bool:

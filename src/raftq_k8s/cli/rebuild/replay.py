@@ -54,19 +54,20 @@ def replay_without_wal(name: str, folder: Path) -> tuple[Copy, StateMachine] | N
 def replay(name: str, volume: Volume) -> tuple[Copy, StateMachine]:
     """Apply the snapshot and the whole log of a volume that belongs to a cluster. Raises one of `UNREADABLE`."""
     entries: dict[int, EntryMark] = {}
-    writes: set[int] = set()
     with closing(volume):
         restored = volume.open()
         assert restored.bootstrap_record is not None
         state = read_snapshot(volume, restored)
         snapshot_index = NO_INDEX if restored.snapshot is None else restored.snapshot.index
+        checksums = {state.document.revision: state.document.checksum}
         for entry in read_entries(volume, restored, after=restored.base):
             entries[entry.index] = EntryMark(entry.term, crc32(entry.command))
             if entry.index > snapshot_index and entry.kind == EntryKind.COMMAND:
                 state.apply(entry.index, entry.command)
                 if state.document.revision == entry.index:
-                    writes.add(entry.index)
+                    checksums[entry.index] = state.document.checksum
     text, revision = state.document.whole()
+    writes: set[int] = set(checksums)
     if state.document.key_count:
         writes.update(written_at for _, (_, written_at) in state.document.items())
     last_index = Index(max(entries, default=restored.base))
@@ -79,8 +80,9 @@ def replay(name: str, volume: Volume) -> tuple[Copy, StateMachine]:
         last_index=last_index,
         base_term=restored.base_term,
         entries=entries,
-        writes=(writes | {revision}) - {0},
+        writes=writes - {0},
         revision=revision,
+        checksums=checksums,
         digest=digest.hexdigest(),
     )
     return copy, state

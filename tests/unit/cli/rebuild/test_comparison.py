@@ -66,6 +66,10 @@ def test_overwritten_write_of_a_fork_keeps_its_copy():
     assert results(x="1:a=1 1:a=2 1:a=3", y="1:a=1 1:a=5 1:a=3 1:b") == ["y kept", "x kept"]
 
 
+def test_copy_with_the_same_log_but_another_document_lacks_a_write():
+    assert count_missing_writes(memory_copy("y", "1:a=2 | 1:b 1:c"), memory_copy("x", "1:a=1 | 1:b")) == 1
+
+
 def test_copy_without_writes_is_contained_in_any_other():
     assert results(x="5:", y="1:a 1:b |") == ["x in y", "y kept"]
 
@@ -89,7 +93,10 @@ def test_copies_of_different_clusters_are_never_compared():
 @pytest.mark.parametrize(
     ("older", "newer", "verdict"),
     [
-        ("1:a", "1:a 1:b / 1:c", "x in y"),
+        ("1:a 1:b", "1:a 1:b / 1:c", "x in y"),
+        ("1:a", "1:a 1:b / 1:c", "x kept"),
+        ("1:a=1 | 1:b", "1:a=2 | 1:b 1:c", "x kept"),
+        ("1:a=1 | 1:b", "1:a=2 | 1:b 1:c / 1:d", "x kept"),
         ("1:a 1:b", "1:a | 1:b 1:c", "x in y"),
         ("1:a 1:b", "1:a 1:b 1: |", "x in y"),
         ("1:a", "1:a 1:b | 1:c", "x kept"),
