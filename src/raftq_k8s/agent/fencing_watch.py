@@ -3,6 +3,9 @@
 A process that is fenced while it is serving keeps running, so that it can be inspected. A process that is fenced before
 it has caught up restarts as soon as its volume may be archived. A pod that returns with an old volume therefore rejoins
 automatically. The next process archives the volume (see `startup_tasks.py`).
+
+A process whose document differs always keeps running. After a bug, only its memory may have that document, and each
+restart could fill another archive.
 """
 
 import asyncio
@@ -18,7 +21,7 @@ _POLL_S = 1.0
 _ROLLED_BACK = "this member's volume is rolled back, so it takes no part in the cluster (see docs/recovery.md)"
 _DIVERGED = (
     "this member's document differs from that of a majority of the voters, so it serves no data and takes no part in "
-    "the cluster (see docs/recovery.md#the-members-documents-differ)"
+    "the cluster (see docs/recovery.md#the-members-documents-differ). Save that document with raftq snapshot save"
 )
 
 log = logging.getLogger(__name__)
@@ -48,14 +51,15 @@ class FencingWatch:
             return False
         error = await self._record(fenced)
         status = self._node.status()
-        has_served = status.caught_up
         if fenced.kind == "removed":  # even without the record, the next process learns of a removal again
-            return not has_served
-        cause = _DIVERGED if status.fenced == "diverged" else _ROLLED_BACK
-        self.waiting_for = f"{cause}. {self._describe_wait(error, has_served=has_served)}"
+            return not status.caught_up
+        has_diverged = status.fenced == "diverged"
+        stays = status.caught_up or has_diverged
+        cause = _DIVERGED if has_diverged else _ROLLED_BACK
+        self.waiting_for = f"{cause}. {self._describe_wait(error, stays=stays)}"
         if error is not None:
             return False
-        if not has_served and await self._has_leader(fenced.cluster, fenced.others):
+        if not stays and await self._has_leader(fenced.cluster, fenced.others):
             return True
         self._loop.report(self.waiting_for)
         return False
@@ -75,14 +79,14 @@ class FencingWatch:
             self._recorded = fenced
         return None
 
-    def _describe_wait(self, error: OSError | None, *, has_served: bool) -> str:
+    def _describe_wait(self, error: OSError | None, *, stays: bool) -> str:
         """Return what a rolled-back member waits for. `error` is why its record could not be written."""
         if error is not None:
             return (
                 f"The agent must record this on its volume before it can rejoin, and keeps trying ({error}). Make the "
                 "volume writable, and do not restart the agent until then"
             )
-        if has_served:
+        if stays:
             return "To let it archive the volume and rejoin, restart its agent or delete its pod"
         status = self._node.status()
         if other := next(iter(status.other_clusters.values()), None):

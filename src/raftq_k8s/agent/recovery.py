@@ -97,7 +97,7 @@ class LocalAgentOperations:
                 "was changed"
             )
         self._check_leaderless(status)
-        if status.fenced is None and status.waiting_for is not None:
+        if status.fenced is None and status.waiting_for not in (None, self._node.document_differs):
             raise OperationRefused(
                 "cannot recover, because this member cannot take part in elections yet; nothing was changed. The "
                 f"member's status is: {status.waiting_for}"

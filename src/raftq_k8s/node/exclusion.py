@@ -58,11 +58,9 @@ def describe_contradicting_leader(leader: MemberId) -> str:
 
 
 def describe_differences(differences: Mapping[MemberId, Difference]) -> str:
-    if not differences:
-        return "a majority of the voters has this member's document, so this member serves data again"
     others = " and ".join(f"{name} at log index {each.index}" for name, each in sorted(differences.items()))
     return (
         f"this member's document differs from that of {others}, so it serves no data until a majority of the voters "
-        "agrees with one side. Start all members with this version of raftq. If that does not help, choose a document "
-        "yourself (see docs/recovery.md#the-members-documents-differ)"
+        "agrees with one side. If this lasts, save each member's document with raftq snapshot save, and then choose "
+        "one (see docs/recovery.md#the-members-documents-differ)"
     )

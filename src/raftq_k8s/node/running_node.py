@@ -22,7 +22,6 @@ from raftq_k8s.node import errors
 from raftq_k8s.node.actions import Actions, Token
 from raftq_k8s.node.driver import Driver
 from raftq_k8s.node.driver_io import DriverEvent, PeerIO, VolumeIO, set_result
-from raftq_k8s.node.exclusion import OTHER_HISTORY, describe_fencing
 from raftq_k8s.node.proposals import Proposal
 from raftq_k8s.node.status import RaftRole, announced_role
 from raftq_k8s.node.transport import ProposalRejected, Transport
@@ -84,7 +83,7 @@ class RunningNode:
         self._peer_io = PeerIO(transport, driver, self.enqueue, self._fail)
         self._volume_io = VolumeIO(volume, driver, clock, partial(self._loop.call_soon_threadsafe, self._run_turn))
         self._role = RaftRole.FOLLOWER
-        self._has_reported_rollback = False
+        self._reported_difference: str | None = None
         self._turn_scheduled = False
         self._events: list[DriverEvent] = []
         self._submitted: list[Proposal] = []
@@ -241,13 +240,15 @@ class RunningNode:
         # The timer is never set later than `wake_at`, so `wake_at` need not be computed until the timer is due.
         if (now >= self._timer_at or self._timer is None) and now >= self.driver.wake_at:
             self.driver.tick(now)
-        self._report_rollback()
+        self._report_difference()
 
-    def _report_rollback(self) -> None:
-        fenced = self.driver.fenced
-        if fenced is not None and fenced.kind in OTHER_HISTORY and not self._has_reported_rollback:
-            self._has_reported_rollback = True
-            _log.error(describe_fencing(fenced))
+    def _report_difference(self) -> None:
+        if (difference := self.driver.document_differs) != self._reported_difference:
+            self._reported_difference = difference
+            if difference is None:
+                _log.warning("a majority of the voters has this member's document, so this member serves data again")
+            else:
+                _log.error(difference)
 
     def _process_actions(self) -> None:
         until = self.clock() + MAX_TURN_MS

@@ -178,10 +178,10 @@ class Consensus:
         if not is_valid(message):
             state.count_ignored("invalid-message")
             return
-        if not checksums.admits(state, message):
-            return
         match message:
             case AppendEntries() | SnapshotChunk() if not restored_copies.admits(state, message, now):
+                pass
+            case _ if not checksums.admits(state, message):
                 pass
             case AppendEntries():
                 replication.on_append_entries(state, message, now)

@@ -18,8 +18,9 @@ _ROLLED_BACK: Final = (
     "what it waits for (see docs/recovery.md)"
 )
 _DIVERGED: Final = (
-    "The cause is a volume that was restored from a copy, or a bug. Restart such a member's agent, or delete its pod. "
-    "It then archives its volume, and gets the majority's document (see docs/recovery.md#the-members-documents-differ)"
+    "The cause is a volume that was restored from a copy, or a bug. Save such a member's document with raftq "
+    "snapshot save. Then restart its agent or delete its pod, so that it archives its volume and gets the majority's "
+    "document (see docs/recovery.md#the-members-documents-differ)"
 )
 _REMEDIES: Final = {
     "diverged": ("stopped because the document differs from that of the majority", _DIVERGED),

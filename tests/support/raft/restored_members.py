@@ -1,7 +1,7 @@
 """Real drivers that start and stop on volumes that a test can copy. They shake hands, and reject each other.
 
 Like an agent, a member that learns before it has caught up that its volume is rolled back archives the volume and
-rejoins, once the others have a leader.
+rejoins, once the others have a leader. So does a member whose document differs, as if an operator restarted its agent.
 """
 
 import io
@@ -183,8 +183,8 @@ class RestorableMembers:
 
     def _archive_rolled_back_volumes(self):
         for name, node in list(self.running.items()):
-            fenced = node.driver.fenced
-            if fenced and fenced.kind == "rolled-back" and self.leader and not self.status(name).caught_up:
+            kind = node.driver.fenced and node.driver.fenced.kind
+            if (kind == "diverged" or (kind == "rolled-back" and not self.status(name).caught_up)) and self.leader:
                 self.stop(name)
                 self.archive(name)
                 self.start(name)

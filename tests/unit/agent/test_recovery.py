@@ -47,6 +47,7 @@ class Member:
 
     def __init__(self, status: NodeStatus, data: Path = Path("nowhere")) -> None:
         self._status = status
+        self.document_differs = None
         self.work: list[RestartWork] = []
         self.operations = LocalAgentOperations(
             cast(Raftq, self),
@@ -101,6 +102,15 @@ async def test_join_is_rejected_while_the_own_cluster_may_have_a_leader(
         await member.operations.join(NEW)
     snapshot(str(refusal.value))
     assert member.work == []
+
+
+async def test_member_whose_document_differs_can_be_recovered():
+    member = Member(replace(LEADERLESS, waiting_for="its document differs"))
+    member.document_differs = "its document differs"
+
+    await member.operations.recover(HERE)
+
+    assert len(member.work) == 1
 
 
 async def test_each_recovery_creates_another_cluster_id() -> None:

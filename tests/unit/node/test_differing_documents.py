@@ -7,6 +7,7 @@ import pytest
 
 from raftq_k8s.node.transport import ProposalRejected
 from raftq_k8s.raft.config import CHECKSUM_VERSION, VersionRange
+from raftq_k8s.raft.messages import AppendEntries, SnapshotChunk, SnapshotMetadata
 from raftq_k8s.state.commands import Applied, DeleteKey, PutKey, encode
 from tests.support.raft.driver_cluster import CONFIG, DriverCluster
 
@@ -169,8 +170,7 @@ def test_member_that_applies_many_entries_at_once_compares_at_the_first_checksum
     assert refusing(cluster) == {odd}
 
 
-def test_member_that_starts_with_a_differing_document_answers_no_read_and_never_counts_as_caught_up():
-    """Its agent then archives the volume and rejoins, without waiting for an operator."""
+def test_member_that_starts_with_a_differing_document_answers_no_read():
     cluster, leader = serving()
     odd = cluster.others(leader)[0]
     entries = cluster[odd].volume.entries
@@ -186,7 +186,33 @@ def test_member_that_starts_with_a_differing_document_answers_no_read_and_never_
 
     assert stopped(cluster) == {odd: "diverged"}
     assert cluster[odd].reads[token] == ProposalRejected("no-leader")
-    assert not cluster[odd].driver.status(cluster.now).caught_up
+
+
+def test_member_in_doubt_takes_no_snapshot_from_the_differing_leader():
+    cluster, leader = serving()
+    right, absent = cluster.others(leader)
+    cluster.cut.add(absent)
+    plant(cluster, {leader: b'"ann"'})
+    cluster.advance(10)
+    state = cluster[leader].driver.consensus.state
+    metadata = SnapshotMetadata(state.commit + 5, state.term, state.configuration.membership, 10, 0)
+
+    chunk = SnapshotChunk(leader, right, state.term, 1, metadata, 0, b"abc")
+    cluster[right].driver.receive(cluster[leader].driver.identity, [chunk], cluster.now)
+
+    assert cluster[right].driver.consensus.state.incoming_snapshot is None
+
+
+def test_agreement_with_one_leader_does_not_count_for_the_next():
+    cluster, leader = serving()
+    successor, follower = cluster.others(leader)
+    state = cluster[follower].driver.consensus.state
+    assert state.comparison.agreed_index == state.commit
+
+    append = AppendEntries(successor, follower, state.term + 1, 1, state.commit, state.term, state.commit, ())
+    cluster[follower].driver.receive(cluster[successor].driver.identity, [append], cluster.now)
+
+    assert state.comparison.agreed_index == 0
 
 
 def test_comparison_begins_when_the_last_member_is_upgraded():

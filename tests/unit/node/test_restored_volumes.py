@@ -11,7 +11,7 @@ import pytest
 
 from raftq_k8s.cli.rebuild import comparison
 from raftq_k8s.cli.rebuild.replay import replay
-from raftq_k8s.raft import restored_copies
+from raftq_k8s.raft import checksums, restored_copies
 from raftq_k8s.raft.messages import AppendEntries
 from tests.support.raft.restored_members import SNAPSHOT_ENTRIES, RestorableMembers, in_memory
 
@@ -239,11 +239,12 @@ def test_new_seeds(restore):
 
 
 @pytest.mark.parametrize("check", ["_reuses_term", "_first_contradiction"])
-def test_members_differ_without_either_check(check, monkeypatch):
+def test_members_differ_without_checksums_and_either_check(check, monkeypatch):
     def search():
         for seed in range(200):
             restore_without_the_procedure(seed)
 
+    monkeypatch.setattr(checksums, "admits", lambda *_: True)
     monkeypatch.setattr(restored_copies, check, lambda *_: None)
     with pytest.raises(AssertionError):
         search()
