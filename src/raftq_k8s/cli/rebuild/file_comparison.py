@@ -1,13 +1,15 @@
 """Says what the backup file of `raftq rebuild` lacks of a serving cluster, or of a member's volume."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from raftq_k8s.cli.backups import count_keys
 from raftq_k8s.cli.common.output import format_count
 from raftq_k8s.cli.rebuild.agents import SeenCluster, ask_revision
+from raftq_k8s.cli.rebuild.comparison import Copy
 from raftq_k8s.cli.rebuild.key_differences import compare_documents, group_keys, hash_values
 from raftq_k8s.kube.remote.client import RemoteClient
+from raftq_k8s.raft.bootstrap import INDEX_MARGIN
 from raftq_k8s.raft.types import ClusterId
 from raftq_k8s.state.document import Document
 
@@ -48,6 +50,35 @@ async def compare_with_leaders(api: RemoteClient, file: DocumentFacts, answers: 
             comparison = f"and the cluster is at {revision}"
         lines += ["is from the serving cluster", f"has its last write at revision {file.revision}, {comparison}"]
     return lines
+
+
+class ComparedCopy(NamedTuple):
+    copy: Copy
+    checksum: int
+    lack: str | None
+    """The result of `compare_with_volume`."""
+
+
+def find_lacking(
+    file: DocumentFacts, members: Collection[str], compared: Mapping[str, ComparedCopy], last_indexes: Collection[int]
+) -> dict[str, str]:
+    """Return what the file lacks of each member's volume, unless the file only undoes a rebuild.
+
+    `compared` has the members' volumes and the archives of the file's cluster, and `last_indexes` has the ends of all
+    logs. A rebuild gives the document the revision `INDEX_MARGIN` above the end of the longest log, and each write
+    raises it. So that revision shows which cluster was replaced, and that nothing has been written since.
+    """
+    own = [each for each in compared.values() if each.copy.cluster == file.cluster]
+    is_rebuilt = file.revision - INDEX_MARGIN in last_indexes  # such a file may be the result of the mistake
+    undone = {each.copy.last_index + INDEX_MARGIN for each in own if each.copy.revision <= file.revision}
+    # Only a copy of the file's own cluster shows all deletions.
+    by_checksum = {each.checksum: each.lack for each in own if each.lack}
+    lacking = {}
+    for name, (copy, checksum, lack) in compared.items():
+        is_undo = copy.revision in undone and not is_rebuilt
+        if name in members and not is_undo and (lack := lack or by_checksum.get(checksum)):
+            lacking[name] = lack
+    return lacking
 
 
 def compare_with_volume(file: DocumentFacts, volume: DocumentFacts) -> str | None:

@@ -26,14 +26,20 @@ from raftq_k8s.cli.common.output import format_bytes, print_result, warn
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.rebuild import stopped_agents
 from raftq_k8s.cli.rebuild.agents import SeenCluster, ask_agent
-from raftq_k8s.cli.rebuild.file_comparison import DocumentFacts, compare_with_leaders, compare_with_volume
+from raftq_k8s.cli.rebuild.file_comparison import (
+    ComparedCopy,
+    DocumentFacts,
+    compare_with_leaders,
+    compare_with_volume,
+    find_lacking,
+)
 from raftq_k8s.cli.rebuild.installation import CannotContinue, Installation
 from raftq_k8s.cli.rebuild.note import Note, Phase
 from raftq_k8s.cli.rebuild.preflight import GUIDE, Permission, Situation, confirm_stop, require_permissions
 from raftq_k8s.cli.rebuild.progress import Waiting, say
 from raftq_k8s.cli.rebuild.remote_volume import RemoteVolume, VolumeFailed
 from raftq_k8s.cli.rebuild.stopped_agents import StoppedAgents
-from raftq_k8s.cli.rebuild.survey import Download, Survey
+from raftq_k8s.cli.rebuild.survey import Survey
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.resources import VOLUME_CLAIMS
 from raftq_k8s.node.offline_recovery import BackupHeader, read_backup_header, read_backup_state
@@ -197,25 +203,22 @@ async def _replace_volumes(agents: StoppedAgents, note: Note, backup: Backup, fi
 async def _read_copies(survey: Survey, backup: Backup, members: list[str]) -> tuple[list[VolumeReport], _Replaced]:
     """Inspect all copies, and warn of what the new cluster will lack or may repeat."""
     reports: list[VolumeReport] = []
-    lacking: dict[str, str] = {}
+    compared: dict[str, ComparedCopy] = {}
     with TemporaryDirectory(prefix="raftq-rebuild-") as scratch:
         async for download in survey.download_copies(Path(scratch)):
             reports.append(download.report)
-            if download.name in members and (lack := _find_lack(survey, download, backup)) is not None:
-                lacking[download.name] = lack
+            is_of_file = download.report.sound and download.report.cluster == backup.facts.cluster
+            if (download.name in members or is_of_file) and (replayed := survey.replay(download)) is not None:
+                copy, state = replayed
+                lack = compare_with_volume(backup.facts, DocumentFacts(copy.cluster, state.document))
+                compared[download.name] = ComparedCopy(copy, state.document.checksum, lack)
+    lacking = find_lacking(backup.facts, members, compared, {each.last_index for each in reports})
     for name, problem in survey.unread.items():
         warn(f"{name} cannot be read in full, so the new cluster may lack its data, and repeat its terms: {problem}")
     if lacking:
         warn(_describe_lack(lacking))
     had_data = bool(survey.unread) or any(each.cluster is not None or not each.sound for each in reports)
     return reports, _Replaced(had_data, lacking)
-
-
-def _find_lack(survey: Survey, download: Download, backup: Backup) -> str | None:
-    if (replayed := survey.replay(download)) is None:
-        return None
-    copy, state = replayed
-    return compare_with_volume(backup.facts, DocumentFacts(copy.cluster, state.document))
 
 
 def _describe_lack(lacking: Mapping[str, str]) -> str:

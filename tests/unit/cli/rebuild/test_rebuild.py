@@ -13,7 +13,14 @@ from raftq_k8s.raft.bootstrap import INDEX_MARGIN
 from raftq_k8s.raft.types import MAX_TERM_JUMP
 from raftq_k8s.storage.offline import inspect_volume
 from tests.support.cli.backup_files import backup
-from tests.support.cli.volume_copies import DATABASE, backup_of, damage_database, lose_last_write, tear_copy
+from tests.support.cli.volume_copies import (
+    DATABASE,
+    append_write,
+    backup_of,
+    damage_database,
+    lose_last_write,
+    tear_copy,
+)
 from tests.support.cli.volume_world import BACKUP, CREDENTIAL, VolumeWorld, plain_statefulset
 
 pytestmark = pytest.mark.slow
@@ -128,6 +135,50 @@ def test_mistaken_rebuild_warns_but_undoing_it_does_not(raftq, tmp_path):
     [earlier] = [each["file"] for each in files if each["cluster"] == "old"]
     outcome = raftq(world, f"rebuild {earlier} --yes")
     assert (outcome.code, LACKS in outcome.out + outcome.err) == (0, False)
+
+
+@pytest.mark.parametrize("late", ["1:c", "1:a=2", "1:-a", "1:-b 1:a=2 1:c"])
+@pytest.mark.parametrize(
+    ("steps", "is_warned"),
+    [
+        ("old, latest", False),
+        ("unrelated, latest", False),
+        ("old, older", True),
+        ("old, unrelated", True),
+        ("latest, old", True),
+        ("old, write d, latest", True),
+        ("old, write a=3, latest", True),
+        ("old, write -b, latest", True),
+        ("old, salvage, latest, salvaged", True),
+    ],
+)
+def test_second_rebuild_warns_unless_it_only_undoes_the_first(raftq, tmp_path, late, steps, is_warned):
+    log = f"1:a 1:b {late}"
+    world = VolumeWorld(tmp_path / "single", plain_statefulset(), [f"{log} 2: 3:"])
+    files = {
+        "older": backup_of("1:a"),
+        "old": backup_of("1:a 1:b"),
+        "latest": backup_of(log),
+        "unrelated": backup_of("1: 1: 1:a=7 1:b=8", "other"),
+    }
+    for step in steps.split(", "):
+        if step.startswith("write"):
+            append_write(world.data("raftq-0"), step.split()[1])
+        elif step == "salvage":
+            saved = json.loads(raftq(world, "salvage saved --yes --json").out)["files"]
+            [name] = [each["file"] for each in saved if each["cluster"] != "old"]
+            files["salvaged"] = (world.machine / name).read_bytes()
+        else:
+            (world.machine / "backup.raftq").write_bytes(files[step])
+            lacking = json.loads(raftq(world, f"{REBUILD} --json").out)["lacking"]
+    assert bool(lacking) == is_warned
+
+
+def test_deletion_before_an_earlier_rebuild_is_found_in_the_archive(raftq, tmp_path):
+    world = VolumeWorld(tmp_path / "single", plain_statefulset(), ["1:a 1:b 1:-b"])
+    for log, lacking in ("1:a 1:b 1:-b", {}), ("1:a 1:b", {"raftq-0": 'the deletion of 1 key ("b")'}):
+        (world.machine / "backup.raftq").write_bytes(backup_of(log))
+        assert json.loads(raftq(world, f"{REBUILD} --json").out)["lacking"] == lacking
 
 
 def test_elections_archives_and_empty_clusters_cause_no_warning(raftq, tmp_path):
