@@ -10,7 +10,11 @@ _HIDDEN = "HIDDEN_"
 
 
 def hide_user_variables() -> None:
-    """Rename all `RAFTQ_*` variables. They stay in the environment, so that pytest's workers inherit them."""
+    """Rename all `RAFTQ_*` variables. They stay in the environment, so that pytest's workers inherit them.
+
+    Also hide that the tests themselves run in a pod, where raftq behaves differently.
+    """
+    os.environ.pop("KUBERNETES_SERVICE_HOST", None)
     for name in [name for name in os.environ if name.startswith("RAFTQ_")]:
         os.environ[_HIDDEN + name] = os.environ.pop(name)
 

@@ -1,4 +1,4 @@
-"""Resolves host names as kubectl and curl do, for the commands and the Python client.
+"""Resolves host names as kubectl and curl do, for the commands and the Python client outside a pod.
 
 With aiodns installed, aiohttp's default resolver is c-ares, which sends its own DNS queries. It knows neither mDNS nor
 the name servers that a VPN on macOS sets for its own domains. aiohttp's `ThreadedResolver` uses the event loop's
@@ -6,11 +6,28 @@ executor, so a lookup that hangs would delay the end of the process, and the oth
 """
 
 import asyncio
+import os
 import socket
 from concurrent.futures import Future
 from threading import Thread
 
+from aiohttp import ThreadedResolver
 from aiohttp.abc import AbstractResolver, ResolveResult
+
+_IMPORTING_PROCESS = os.getpid()
+_LOOPBACK = {"127.0.0.1": socket.AF_INET, "::1": socket.AF_INET6}
+
+
+def choose_resolver() -> AbstractResolver | None:
+    """Return the resolver for connections to agents, or `None` for aiohttp's default.
+
+    A pod uses c-ares, which gets past a lost query or a dead name server sooner than the system does.
+    """
+    if "KUBERNETES_SERVICE_HOST" not in os.environ:
+        return SystemResolver()
+    # pycares cleans up in a thread that does not survive a fork. Without that thread, every connection pool would leak
+    # a thread and several file descriptors.
+    return None if os.getpid() == _IMPORTING_PROCESS else ThreadedResolver()
 
 
 class SystemResolver(AbstractResolver):
@@ -36,8 +53,11 @@ class SystemResolver(AbstractResolver):
 
 
 def _look_up(host: str, port: int, family: socket.AddressFamily) -> list[ResolveResult]:
+    names = [host]
+    if host.lower().removesuffix(".").rpartition(".")[2] == "localhost":  # RFC 6761, whatever /etc/hosts has
+        names = [address for address, its_family in _LOOPBACK.items() if family in (socket.AF_UNSPEC, its_family)]
     try:
-        entries = socket.getaddrinfo(host, port, family, socket.SOCK_STREAM)
+        entries = [each for name in names for each in socket.getaddrinfo(name, port, family, socket.SOCK_STREAM)]
     except UnicodeError as error:  # for example, a label is empty or too long
         raise socket.gaierror(socket.EAI_NONAME, f"{host} is not a valid host name") from error
     numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV

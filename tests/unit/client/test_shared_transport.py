@@ -171,7 +171,10 @@ loop.run_until_complete(client.__aexit__())
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="the test reads /proc")
-async def test_open_client_works_in_both_processes_after_a_fork():
+@pytest.mark.parametrize("is_in_pod", [False, True])
+async def test_open_client_works_in_both_processes_after_a_fork(monkeypatch, is_in_pod):
+    if is_in_pod:
+        monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
     async with ScriptedServer(WRITTEN) as server:
         command = [sys.executable, "-c", FORKING, server.url]
         done = await asyncio.to_thread(processes.run, command, capture_output=True, text=True)

@@ -4,6 +4,7 @@ import socket
 import sys
 
 import pytest
+from aiohttp import AsyncResolver
 
 from raftq_k8s.cli.common.client_options import make_client
 from raftq_k8s.client import Client
@@ -14,15 +15,34 @@ from tests.support.api.scripted_server import Reply, ScriptedServer
 from tests.support.system_resolver import add_system_name
 
 
-@pytest.mark.parametrize("user", ["program", "command", "command in a pod"])
+@pytest.mark.parametrize("user", ["program", "command"])
 async def test_agent_is_reached_by_a_name_that_only_the_system_knows(monkeypatch, user):
-    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
-    if user == "command in a pod":
-        monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
     async with ScriptedServer(Reply(200)) as server:
         url = f"http://{add_system_name(monkeypatch)}:{server.port}"
         async with Client(url) if user == "program" else make_client([url], None, remote=None) as client:
             assert (await client.send(HttpRequest("GET", "/v1/status"))).status == 200
+
+
+@pytest.mark.parametrize("user", ["program", "command"])
+async def test_pod_queries_dns_itself(monkeypatch, user):
+    async def resolve(self, host, port, family):
+        return await SystemResolver().resolve("127.0.0.1", port)
+
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+    monkeypatch.setattr(AsyncResolver, "resolve", resolve)
+    async with ScriptedServer(Reply(200)) as server:
+        url = f"http://cluster.invalid:{server.port}"
+        async with Client(url) if user == "program" else make_client([url], None, remote=None) as client:
+            assert (await client.send(HttpRequest("GET", "/v1/status"))).status == 200
+
+
+@pytest.mark.parametrize("name", ["localhost", "raftq.localhost", "a.b.LocalHost."])
+@pytest.mark.parametrize(
+    ("family", "addresses"),
+    [(socket.AF_UNSPEC, ["127.0.0.1", "::1"]), (socket.AF_INET, ["127.0.0.1"]), (socket.AF_INET6, ["::1"])],
+)
+async def test_localhost_and_its_subdomains_are_the_loopback_addresses(name, family, addresses):
+    assert [each["host"] for each in await SystemResolver().resolve(name, 80, family)] == addresses
 
 
 async def test_malformed_name_fails_like_an_unknown_one():

@@ -12,7 +12,7 @@ from raftq_k8s.client import Client, ClientError
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import decode_field
 from raftq_k8s.proxy.leader_choice import ListedMember
-from raftq_k8s.util.system_resolver import SystemResolver
+from raftq_k8s.transport.dialer import UncachedResolver
 
 
 async def _fetch_members(client: Client) -> tuple[ListedMember, ...]:
@@ -29,7 +29,7 @@ async def fetch_pod_ips(client: Client) -> dict[str, str]:
 
 
 class MemberResolver(AbstractResolver):
-    """Resolves the name of a member's pod by asking an agent, and any other name as the system does."""
+    """Resolves the name of a member's pod by asking an agent, and any other name with DNS."""
 
     def __init__(self, agent: Client) -> None:
         self._agent = agent
@@ -42,7 +42,7 @@ class MemberResolver(AbstractResolver):
             if member.pod_ip and member.http_address == f"{host}:{port}":
                 family = socket.AF_INET6 if ":" in member.pod_ip else socket.AF_INET
                 return [ResolveResult(hostname=host, host=member.pod_ip, port=port, family=family, proto=0, flags=0)]
-        return await SystemResolver().resolve(host, port, family)
+        return await UncachedResolver().resolve(host, port, family)
 
     async def close(self) -> None:
         """Do nothing, because no resources are kept between queries."""

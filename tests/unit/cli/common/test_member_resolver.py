@@ -23,7 +23,7 @@ POD = "raftq-1.raftq-headless.team.svc"
 async def test_leader_is_reached_at_the_address_that_the_agent_or_else_dns_has(monkeypatch, listed, in_dns):
     dns = ChangingResolver()
     dns.addresses = [in_dns]
-    monkeypatch.setattr(member_resolver, "SystemResolver", lambda: dns)
+    monkeypatch.setattr(member_resolver, "UncachedResolver", lambda: dns)
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
     async with ScriptedServer(json_reply(200, {"leader": "raftq-2"})) as leader:
         address = f"{POD}:{leader.port}"
