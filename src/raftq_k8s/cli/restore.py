@@ -67,6 +67,12 @@ async def restore_document(
     print(f"target: cluster {target.cluster}, with {target.contents}", file=sys.stderr)
     needs_consent = not is_confirmed and target.cluster != header.cluster
     if needs_consent and target.empty_revision is None:
+        if str(file) == "-":
+            return fail(
+                "cannot ask for confirmation, because standard input carries the backup; to replace all data of the "
+                "target with that of another cluster, pass --yes",
+                Exit.USAGE,
+            )
         with redirect_stdout(sys.stderr):  # standard output has only the result
             if (refused := confirm((), _CONSEQUENCE, is_confirmed=False)) is not None:
                 return refused

@@ -92,6 +92,13 @@ def test_data_of_another_cluster_is_kept_without_a_terminal(raftq, restore, clus
     assert (f"{cluster}, with 2 keys" in error) == present.startswith("{")
 
 
+def test_piped_backup_is_named_as_the_reason_for_not_asking(raftq, monkeypatch):
+    raftq("data", "put", "before", "1")
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(backup("staging"))))
+    code, _, error = raftq("data", "restore", "-")
+    assert (code, "terminal" in error, "--yes" in error) == (2, False, True)
+
+
 @pytest.mark.parametrize(("answer", "code", "keys"), [("yes", 0, ["seat"]), ("no", 1, ["before"]), ("", 1, ["before"])])
 def test_terminal_is_asked_on_standard_error(raftq, cluster, tmp_path, monkeypatch, answer, code, keys):
     raftq("data", "put", "before", "1")
