@@ -8,7 +8,7 @@ from typing import Annotated, TypeAlias
 import typer
 from rich.table import Table
 
-from raftq_k8s.cli.common.agent_settings import fetch_settings, find_rival_preference
+from raftq_k8s.cli.common.agent_settings import describe_rival_preference, fetch_settings
 from raftq_k8s.cli.common.client_options import CommandClient, client_command
 from raftq_k8s.cli.common.output import (
     Exit,
@@ -25,6 +25,7 @@ from raftq_k8s.cli.recovery_checks import find_refusal
 from raftq_k8s.client import AgentStatus, Client, ClientError, MemberInfo
 
 _CHANGE_TIMEOUT_S = 15.0
+_ADVICE_TIMEOUT_S = 3.0
 """Timeout, in seconds, of a command that removes or promotes a member, or that transfers leadership."""
 _RESTART_TIMEOUT_S = 60.0
 _POLL_INTERVAL_S = 0.2
@@ -123,9 +124,12 @@ async def transfer(
     """
     leader = await client.transfer_leadership(to)
     print_result(as_json, {"leader": leader}, f"{leader} is now the leader")
-    if setting := find_rival_preference(leader, await fetch_settings(client) or {}):
-        pause = selected().raftq("pause")
-        warn(f"if {setting} prefers another member, the leadership moves there in a minute; to prevent that: {pause}")
+    with contextlib.suppress(ClientError, TimeoutError):  # the transfer has succeeded
+        async with asyncio.timeout(_ADVICE_TIMEOUT_S):
+            status = await client.status()
+            settings = await fetch_settings(client) or {}
+        if status.paused is None and (reason := describe_rival_preference(leader, status.voters, settings)):
+            warn(f"{reason}; to prevent that, run {selected().raftq('pause')}")
 
 
 @commands.command(

@@ -35,7 +35,9 @@ async def examine_preferences(
         uses_kubernetes = planned.kubernetes
     elif view is not None:
         member = view.leader or view.asked
-        settings = await _read_settings(member, view, client)
+        if (read := await _read_settings(member, view, client)) is None:
+            return [Finding.skipped(PREFERENCES, "not checked: the agents show their settings only to the admin token")]
+        settings = read
         uses_kubernetes = view.runs_in_pods or (client.remote is not None and settings.get("kubernetes") != "off")
     else:
         return []
@@ -62,16 +64,17 @@ async def examine_preferences(
     return [Finding.skipped(PREFERENCES, f"not checked: {reason}")] if any(wanted) else []
 
 
-async def _read_settings(member: str, view: ClusterView, client: CommandClient) -> Mapping[str, Any]:
-    """Ask the member's agent. If it refuses, because only administrators may ask, use its pod's manifest."""
+async def _read_settings(member: str, view: ClusterView, client: CommandClient) -> Mapping[str, Any] | None:
+    """Ask the member's agent, or else use its pod's manifest. Return `None` if the agent refuses and there is none."""
     address = next((each.http_address for each in view.members if each.name == member), None)
-    if address and (settings := await fetch_settings(client, address)) is not None:
+    settings = await fetch_settings(client, address) if address else {}
+    if settings:
         return settings
     is_running = view.version is not None  # otherwise, the view comes from Kubernetes, and a setting may be invalid
     pods = (
         each for each in (client.remote.pods if client.remote and is_running else ()) if each.metadata.name == member
     )
-    return next(map(settings_in_manifest, pods), {})
+    return next(map(settings_in_manifest, pods), settings)
 
 
 def settings_in_manifest(pod: Pod) -> dict[str, str]:

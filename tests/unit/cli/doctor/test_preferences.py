@@ -72,7 +72,8 @@ async def test_preference_that_may_match_is_not_reported(wanted, situation):
         ({"leader_priority": "3=1"}, ["warning"]),
         ({"leader_priority": "3=1", "peers": f"{PEERS},raftq-3=127.0.0.1:7403"}, []),
         ({"leader_zone": "a", "service": "raftq"}, ["warning"]),
-        (None, []),
+        ({}, []),
+        (None, ["skipped"]),
     ],
     ids=str,
 )
