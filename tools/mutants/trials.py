@@ -30,6 +30,7 @@ from tools.mutants.faults import Fault
 
 _CONTROL_TIMEOUT_S = 300.0
 _MEMORY_LIMIT_BYTES = 3 << 30  # a fault can cause an endless loop that allocates memory
+_INTERRUPTS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 @dataclass
@@ -140,7 +141,9 @@ class Trials:
                         yield trial
                         continue
                     slot = min(set(range(self._jobs)) - forks.keys())
+                    signal.pthread_sigmask(signal.SIG_BLOCK, _INTERRUPTS)  # Python ignores errors in its fork hooks
                     forks[slot] = _Fork(trial, self._folder / f"tmp{slot}", partial(self._run_in_fork, trial, slot))
+                    signal.pthread_sigmask(signal.SIG_UNBLOCK, _INTERRUPTS)
                 if not forks:
                     return
                 wait([fork.connection for fork in forks.values()], timeout=0.2)
@@ -155,6 +158,7 @@ class Trials:
     def _run_in_fork(self, trial: _Trial, slot: int, results: Connection) -> None:
         for number, handler in self._test_handlers.items():
             signal.signal(number, handler)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, _INTERRUPTS)
         os.environ["PYTEST_XDIST_WORKER"] = f"gw{slot}"  # selects the tests' range of ports
         if trial.fault:
             switch.plant(trial.fault.number)
