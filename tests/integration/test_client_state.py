@@ -37,10 +37,10 @@ class RecordingClient(Client):
         super().__init__(url, timeout_s=timeouts.CONDITION_S)
         self.transactions = []
 
-    async def send(self, request):
+    async def send(self, request, *server):
         if request.path == "/v1/transactions":
             self.transactions.append(msgspec.json.decode(request.body))
-        return await super().send(request)
+        return await super().send(request, *server)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -66,6 +66,7 @@ def documented_file(name: str) -> dict[str, Any]:
 
 
 NEED_A_CLUSTER = (
+    ("CHANGELOG.md", "kubectl"),
     ("tests/README.md", ".ci/kind-up"),
     ("tests/README.md", "make cluster-up"),
     ("docs/optional/application.md", ""),

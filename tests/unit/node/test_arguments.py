@@ -49,6 +49,7 @@ VALID = {
         raftq.Transaction((raftq.RevisionCondition("key", (0,)),), (PutKey("key", b"1"),)),
     ],
     "eligible": [True],
+    "is_withheld": [False],
     # `serviceCrashed` is meant to stop a node, and an outgoing event reaches only the test's own listeners.
     "event": [event for event in raftq.RaftEvent if event not in ("serviceCrashed", "log", *EVENTS)],
     "index": [0],
@@ -138,6 +139,7 @@ async def test_cluster_commits_after_wrong_arguments(owner, name, parameter, see
             assert not node.failure.done(), ascii(value)
             if isinstance(error, BadMessage) and given.get("event") != "serviceStarted":
                 assert parameter in str(error)
+            node.withhold_leadership(False)  # any true value is a valid flag
 
     await asyncio.sleep(1)
     await cluster.leader()

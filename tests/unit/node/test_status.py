@@ -6,12 +6,12 @@ from collections.abc import Callable
 import pytest
 
 from raftq_k8s import RaftRole
+from raftq_k8s.node.exclusion import describe_fencing
 from raftq_k8s.node.status import (
     MAX_TIME_LEFT,
     NO_LEADERSHIP,
     Failover,
     SlowDisk,
-    describe_fencing,
     describe_leadership_change,
     describe_membership,
     merge_failovers,
