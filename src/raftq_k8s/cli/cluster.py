@@ -192,7 +192,7 @@ async def resume(client: Client, as_json: bool) -> None:
 _RECOVER_CONSEQUENCE = """This agent will become the only member of a new cluster, with the data it has now.
  Committed writes that it has not received will be lost. Stopping the other members is not
  enough: if they return together with their old volumes, they revive the old cluster, and both
- clusters accept writes. Let them return one at a time while this agent runs, each after the
+ clusters may accept writes. Let them return one at a time while this agent runs, each after the
  previous one has joined (see docs/recovery.md).
  A singleton that uses --on-outage keep may run as two instances after the recovery."""
 _JOIN_CONSEQUENCE = """This agent will archive the contents of its volume and join the cluster with an empty volume.

@@ -71,22 +71,15 @@ def assert_old_members_serve_nothing(release: Release) -> None:
     """Let the two old members elect a leader while the recovered member is stopped. Leaves no pods."""
     release.stop()
     run_ordinals(release, 1, 2)
-    statuses = set()
-
-    def has_refused_through_the_service() -> bool:
-        statuses.add(status := release.ask(release.services[NAME], "GET", "/v1/data?consistency=local").status)
-        return status == 503
-
-    eventually(has_refused_through_the_service, "an old member to be ready")
-    assert statuses == {503}
+    eventually(lambda: len(release.pods) == 2, "the old members' pods")
     for name in MEMBERS[1:]:
         eventually(lambda name=name: release.status(name)["caught_up"], f"{name} to follow a leader")
         pod = release.place(release.pods[name])
-        for path in ("/v1/data", "/v1/leader", "/v1/snapshot"):
+        for path in ("/v1/data?consistency=local", "/v1/leader", "/v1/snapshot", "/readyz"):
             assert release.ask(pod, "GET", path).json()["type"] == "urn:raftq:problem:cluster-replaced"
         assert release.ask(pod, "GET", "/v1/snapshot?consistency=local").status == 200
         assert f"patch configmap {CONFIG_MAP}" in release.status(name)["waiting_for"]
-    assert not any(release.watch.lasting_endpoints(service) for service in release.leader_services)
+    assert not any(release.watch.lasting_endpoints(service) for service in (NAME, *release.leader_services))
     release.stop()
     run_ordinals(release, 0, 0)
 

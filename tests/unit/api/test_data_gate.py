@@ -131,7 +131,7 @@ async def test_client_goes_on_to_another_member(api: HttpApi, cause: Cause) -> N
     [(ME, (), True), (ME, ("raftq-7",), True), (None, (), True), (None, ("raftq-7",), False)],
     ids=["alone", "beside its replacement", "leaderless", "about to join"],
 )
-async def test_replaced_member_prints_the_way_back_and_stays_ready(
+async def test_replaced_member_prints_the_way_back_and_is_not_ready(
     api: HttpApi, http: ClientSession, raftq: FakeRaftq, leader: str, pods: tuple[MemberId, ...], is_reported: bool
 ) -> None:
     raftq.set_status(leader=leader)
@@ -140,4 +140,4 @@ async def test_replaced_member_prints_the_way_back_and_stays_ready(
         view = await response.json()
     assert (view["waiting_for"] or "").endswith(REPLACED.way_back) is is_reported
     assert ([each["code"] for each in view["routing_problems"]] == ["cluster-replaced"]) is is_reported
-    assert await status_of(http, "/readyz") == 200
+    assert await status_of(http, "/readyz") == 503
