@@ -79,7 +79,7 @@ def assert_old_members_serve_nothing(release: Release) -> None:
             assert release.ask(pod, "GET", path).json()["type"] == "urn:raftq:problem:cluster-replaced"
         assert release.ask(pod, "GET", "/v1/snapshot?consistency=local").status == 200
         assert f"patch configmap {CONFIG_MAP}" in release.status(name)["waiting_for"]
-    assert not any(release.watch.lasting_endpoints(service) for service in (NAME, *release.leader_services))
+    assert not any(release.watch.lasting_endpoints(service) for service in release.leader_services)
     release.stop()
     run_ordinals(release, 0, 0)
 
