@@ -25,8 +25,8 @@ from raftq_k8s.cli.recovery_checks import find_refusal
 from raftq_k8s.client import AgentStatus, Client, ClientError, MemberInfo
 
 _CHANGE_TIMEOUT_S = 15.0
-_ADVICE_TIMEOUT_S = 3.0
 """Timeout, in seconds, of a command that removes or promotes a member, or that transfers leadership."""
+_ADVICE_TIMEOUT_S = 3.0
 _RESTART_TIMEOUT_S = 60.0
 _POLL_INTERVAL_S = 0.2
 
@@ -189,7 +189,7 @@ async def resume(client: Client, as_json: bool) -> None:
     print_result(as_json, {"paused": None}, "resumed automatic leadership transfers, promotions and removals")
 
 
-_RECOVER_CONSEQUENCE = """This agent will become the only member of a new cluster, with the data it has now.
+_RECOVER_CONSEQUENCE = """This agent will become the only member of a new cluster, with the data on its volume.
  Committed writes that it has not received will be lost. Stopping the other members is not
  enough: if they return together with their old volumes, they revive the old cluster, and both
  clusters may accept writes. Let them return one at a time while this agent runs, each after the

@@ -40,7 +40,12 @@ def describe_fencing(rejection: Rejection) -> str:
             "agent until it is accepted, but that may lose writes. If another process uses the volume, stop this one. "
             "If only this volume is an old copy, replace it (see docs/recovery.md#one-volume-is-lost)"
         )
-    if rejection.kind in OTHER_HISTORY:
+    if rejection.kind == "diverged":
+        return (
+            f"{excluded}: {rejection.reason}. Save that document with raftq snapshot save. Then restart this agent, "
+            "which archives its volume and rejoins (see docs/recovery.md#the-members-documents-differ)"
+        )
+    if rejection.kind == "rolled-back":
         return (
             f"{excluded}: {rejection.reason}. This member can rejoin only after its data has moved to an archive. Do "
             "not delete that data, which may be the only copy of a write. An agent archives the volume itself, and "

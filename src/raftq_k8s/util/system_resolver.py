@@ -9,6 +9,7 @@ import asyncio
 import os
 import socket
 from concurrent.futures import Future
+from contextlib import suppress
 from threading import Thread
 
 from aiohttp import ThreadedResolver
@@ -53,9 +54,18 @@ class SystemResolver(AbstractResolver):
 
 
 def _look_up(host: str, port: int, family: socket.AddressFamily) -> list[ResolveResult]:
-    names = [host]
-    if host.lower().removesuffix(".").rpartition(".")[2] == "localhost":  # RFC 6761, whatever /etc/hosts has
-        names = [address for address, its_family in _LOOPBACK.items() if family in (socket.AF_UNSPEC, its_family)]
+    """Ask the system. `localhost`, and its subdomains that the system does not know, are the loopback addresses."""
+    *subdomain, domain = host.lower().removesuffix(".").split(".")
+    if domain != "localhost":
+        return _ask_system(host, [host], port, family)
+    if subdomain:
+        with suppress(socket.gaierror):
+            return _ask_system(host, [host], port, family)
+    loopback = [address for address, its_family in _LOOPBACK.items() if family in (socket.AF_UNSPEC, its_family)]
+    return _ask_system(host, loopback, port, family)
+
+
+def _ask_system(host: str, names: list[str], port: int, family: socket.AddressFamily) -> list[ResolveResult]:
     try:
         entries = [each for name in names for each in socket.getaddrinfo(name, port, family, socket.SOCK_STREAM)]
     except UnicodeError as error:  # for example, a label is empty or too long

@@ -41,8 +41,25 @@ async def test_pod_queries_dns_itself(monkeypatch, user):
     ("family", "addresses"),
     [(socket.AF_UNSPEC, ["127.0.0.1", "::1"]), (socket.AF_INET, ["127.0.0.1"]), (socket.AF_INET6, ["::1"])],
 )
-async def test_localhost_and_its_subdomains_are_the_loopback_addresses(name, family, addresses):
+async def test_localhost_and_its_unknown_subdomains_are_the_loopback_addresses(name, family, addresses, monkeypatch):
+    use_hosts_file(monkeypatch, {"localhost": "127.0.0.1"})
+
     assert [each["host"] for each in await SystemResolver().resolve(name, 80, family)] == addresses
+
+
+async def test_subdomain_of_localhost_keeps_its_address_from_the_hosts_file(monkeypatch):
+    use_hosts_file(monkeypatch, {"m1.localhost": "127.0.0.2"})
+
+    assert [each["host"] for each in await SystemResolver().resolve("m1.localhost", 80)] == ["127.0.0.2"]
+
+
+def use_hosts_file(monkeypatch, addresses):
+    real = socket.getaddrinfo
+
+    def getaddrinfo(name, *rest):
+        return real(addresses.get(name, name), *rest, flags=socket.AI_NUMERICHOST)
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
 
 
 async def test_malformed_name_fails_like_an_unknown_one():

@@ -66,7 +66,8 @@ def find_lacking(
 
     `compared` has the members' volumes and the archives of the file's cluster, and `last_indexes` has the ends of all
     logs. A rebuild gives the document the revision `INDEX_MARGIN` above the end of the longest log, and each write
-    raises it. So that revision shows which cluster was replaced, and that nothing has been written since.
+    raises it. So that revision shows which cluster was replaced, and that nothing has been written since. A file from
+    a cluster with an even longer log starts higher, so undoing its rebuild is not recognized.
     """
     own = [each for each in compared.values() if each.copy.cluster == file.cluster]
     is_rebuilt = file.revision - INDEX_MARGIN in last_indexes  # such a file may be the result of the mistake
