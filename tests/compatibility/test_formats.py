@@ -18,6 +18,7 @@ from raftq_k8s.kube.objects import EndpointSlice, ObjectMeta, PodReference, Serv
 from raftq_k8s.node.status import Failover
 from raftq_k8s.transport import frames
 from tests.support import processes
+from tests.support.prerequisites import HISTORY
 from tests.support.releases.recorded_formats import FIELDS, FOLDER, FORMATS, sample
 from tests.support.releases.released_main import RELEASE, environment_of
 
@@ -44,6 +45,7 @@ def test_messages_of_format_1_are_read_without_checksums():
     assert {tag: frames.decode(b"\x91" + each)[0] for tag, each in peer_messages(1).items()} == expected
 
 
+@HISTORY.mark
 def test_release_reads_messages_of_format_5_as_those_of_format_1():
     program = (
         "import sys, msgspec; from raftq_k8s.transport import frames\n"
