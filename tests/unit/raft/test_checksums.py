@@ -7,7 +7,7 @@ import pytest
 
 from raftq_k8s.node.transport import ProposalRejected
 from raftq_k8s.raft.config import CHECKSUM_VERSION, VersionRange
-from raftq_k8s.raft.messages import AppendEntries, SnapshotChunk, SnapshotMetadata
+from raftq_k8s.raft.messages import AppendEntries, Checksum, SnapshotChunk, SnapshotMetadata, is_valid
 from raftq_k8s.state.commands import Applied, DeleteKey, PutKey, encode
 from tests.support.raft.driver_cluster import CONFIG, DriverCluster
 
@@ -254,3 +254,8 @@ def test_no_partition_or_restart_stops_a_member_of_the_majority(seed):
 
     assert (stopped(cluster), refusing(cluster)) == (dict.fromkeys(odd, "diverged"), set(odd))
     assert accepts_write(cluster, right[0])
+
+
+@pytest.mark.parametrize(("index", "is_accepted"), [(-1, False), (0, True), (5, True), (6, False)])
+def test_checksum_must_be_of_a_committed_index(index, is_accepted):
+    assert is_valid(AppendEntries("a", "b", 1, 1, 7, 1, 5, (), checksum=Checksum(index, 99))) is is_accepted
