@@ -92,7 +92,7 @@ function Page() {
           })}
         </div>
         <${Changes} view=${view} />
-        <${DataPanel} />
+        <${DataPanel} isLive=${isLive} revision=${view.revision} />
       </div>`}
     </main>
     <span id="probe" hidden></span>
@@ -295,11 +295,11 @@ const isCut = (change, view) => change.from === null && change.term !== view.ter
 const reason = (change, view) => view.reasons[change.term];
 
 /** Collapsible panel that shows the replicated document. It sends no requests until the user opens it. */
-function DataPanel() {
+function DataPanel({ isLive, revision }) {
   const [isOpen, setOpen] = useState(false);
   return html`<details class="panel" onToggle=${(event) => setOpen(event.currentTarget.open)}>
     <summary><h2>Replicated data</h2></summary>
-    ${isOpen && html`<${Data} />`}
+    ${isOpen && html`<${Data} isLive=${isLive} revision=${revision} />`}
   </details>`;
 }
 
