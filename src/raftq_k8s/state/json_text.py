@@ -13,10 +13,10 @@ rewritten, from the text of their members, so all replicas produce the same byte
 """
 
 import json
-import re
 from collections import Counter
 from collections.abc import Mapping
 from itertools import accumulate
+from operator import add
 from typing import Any, Final
 
 import msgspec
@@ -29,11 +29,15 @@ MAX_VALUE_DEPTH: Final = 100
 MAX_DOCUMENT_DEPTH: Final = MAX_VALUE_DEPTH + 1
 
 _WHITESPACE = b" \t\r\n"
-# Without the possessive quantifiers, `re` would keep over 100 bytes for each character, in order to backtrack.
-_STRINGS = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"')
-_STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
+_BRACKETS_TO_BITS = bytes.maketrans(b"[{]}", b"1100")
 _OTHERS = bytes(byte for byte in range(256) if byte not in b"[]{}")
+_PUNCTUATION_TO_LINES = bytes.maketrans(b"[]{},:", b"\n" * 6)
+_LEVELS = [[2 * (group >> 8 - count).bit_count() - count for count in range(9)] for group in range(256)]
+"""For each group of eight brackets, the change in depth after none of them, after one, and so on."""
+_FINAL_LEVEL = bytes(levels[-1] % 256 for levels in _LEVELS)
+_HIGHEST_LEVEL = bytes(map(max, _LEVELS))
 _decoder = msgspec.json.Decoder()
+_check_syntax = msgspec.json.Decoder(msgspec.Raw).decode
 
 
 def _plain_int(value: Any) -> int:
@@ -63,7 +67,10 @@ def validate_document(body: bytes) -> bytes:
 def _validate(body: bytes, max_depth: int) -> bytes:
     try:
         body = to_utf8(body)
-        _decoder.decode(body)
+        if body.count(b"[") + body.count(b"{") <= max_depth:
+            _decoder.decode(body)
+        elif _depth(_checked_structure(body)) > max_depth:
+            raise RecursionError
     except RecursionError:
         raise InvalidJson(f"the JSON value is nested deeper than {max_depth} levels") from None
     except UnicodeError:
@@ -72,9 +79,38 @@ def _validate(body: bytes, max_depth: int) -> bytes:
         ) from None
     except ValueError as error:
         raise InvalidJson(str(error)) from None
-    if body.count(b"[") + body.count(b"{") > max_depth and _depth(body) > max_depth:
-        raise InvalidJson(f"the JSON value is nested deeper than {max_depth} levels")
     return body.strip(_WHITESPACE)
+
+
+def _checked_structure(text: bytes) -> bytes:
+    """Check that the JSON can be decoded, and return it without its strings. Raises the decoder's errors.
+
+    Building the arrays and objects of 1 MB can take 100 ms, mostly for garbage collection, while heartbeats wait. So
+    they are skipped, and what skipping does not check is checked separately: the encoding, and the range of numbers.
+    """
+    try:
+        _check_syntax(text)
+        if not text.isascii():
+            text.decode()
+        unescaped = text.replace(b"\\\\", b"").replace(b'\\"', b"")
+        structure = b"".join(unescaped.split(b'"')[::2])
+        _decoder.decode_lines(structure.translate(_PUNCTUATION_TO_LINES))
+    except (ValueError, RecursionError):
+        _decoder.decode(text)  # reports the first mistake, with its position
+        raise
+    return structure
+
+
+def _depth(structure: bytes) -> int:
+    """Return the maximum nesting depth of arrays and objects in valid JSON without strings.
+
+    Each bracket becomes one bit, so that tables can handle eight brackets in one step.
+    """
+    bits = structure.translate(_BRACKETS_TO_BITS, _OTHERS)
+    bits += b"0" * (8 - len(bits) % 8)
+    groups = int(bits, 2).to_bytes(len(bits) // 8)
+    depths_before = accumulate(memoryview(groups.translate(_FINAL_LEVEL)).cast("b"), initial=0)
+    return max(map(add, depths_before, groups.translate(_HIGHEST_LEVEL)))
 
 
 def encode_value(value: Any) -> bytes:
@@ -124,11 +160,6 @@ def _refuse_equal_keys(members: list[tuple[str, Any]]) -> None:
                 f"two keys of a dictionary are both {name[:64]!r} in JSON, where every key is a string: use str(key) "
                 "as the key, or in a function of State, name the type, as in data.get(key, {}, type=dict[int, int])"
             )
-
-
-def _depth(text: bytes) -> int:
-    """Return the maximum nesting depth of arrays and objects in valid JSON."""
-    return max(accumulate(memoryview(_STRINGS.sub(b"", text).translate(_STEPS, _OTHERS)).cast("b")), default=0)
 
 
 BRACES: Final = len(b"{}")
