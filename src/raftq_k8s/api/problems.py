@@ -12,6 +12,7 @@ from aiohttp import web
 
 from raftq_k8s.node import errors
 from raftq_k8s.state import commands
+from raftq_k8s.state.json_text import InvalidJson
 
 PROBLEM_JSON = "application/problem+json"
 RETRY_AFTER = {"Retry-After": "1"}
@@ -150,6 +151,8 @@ def from_error(error: Exception) -> Problem:
         case errors.Overloaded():
             detail = "too many requests are already waiting to be processed: retry later; nothing was done"
             return Problem(429, "overloaded", "Overloaded", detail, headers=RETRY_AFTER)
+        case InvalidJson():
+            return not_json(error)
         case errors.TooLarge():
             detail = "the write is too large to replicate: send less data in each request; nothing was done"
             return Problem(413, "value-too-large", "Value too large", detail)

@@ -9,7 +9,7 @@ the new one.
 import msgspec
 from aiohttp import web
 
-from raftq_k8s.api import problems, spec
+from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.data import write_conditions
 from raftq_k8s.api.http import BodyReader, JsonReader, json_response, redirect_if_asked, redirect_to_leader, route
@@ -18,7 +18,7 @@ from raftq_k8s.api.transactions import DocumentWriter
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.config import UPLOAD_VERSION
 from raftq_k8s.state import commands
-from raftq_k8s.state.json_text import InvalidJson, is_object, validate_document
+from raftq_k8s.state.json_text import is_object, validate_document
 
 _PARAMETERS = (spec.REDIRECT, spec.IDEMPOTENCY_KEY | {"required": True})
 
@@ -54,18 +54,12 @@ class UploadApi:
         """Upload some keys of a document that is too large for a single request."""
         await self._prepare(request)
         body = await self._bodies.read(request)
-        try:
+        async with self._writer.queue.turn(body):
             members = validate_document(body)
-        except InvalidJson as error:
-            raise problems.not_json(error) from None
-        if not is_object(members):
-            raise Problem(
-                422,
-                "not-an-object",
-                "Not an object",
-                "the request body must be a JSON object that contains the keys to add",
-            )
-        result = await self._writer.submit(request, commands.UploadKeys(members))
+            if not is_object(members):
+                detail = "the request body must be a JSON object that contains the keys to add"
+                raise Problem(422, "not-an-object", "Not an object", detail)
+            result = await self._writer.submit(request, commands.UploadKeys(members))
         return json_response({"revision": result.revision}, headers=self._writer.leader_header())
 
     @route(
