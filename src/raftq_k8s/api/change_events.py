@@ -1,16 +1,19 @@
 """Divides changes to the document into batches, and encodes them as the server-sent events that `events.py` sends."""
 
-import math
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
+from weakref import WeakValueDictionary
 
 import msgspec
 
 from raftq_k8s.api.http import encode_json
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state.document import KeyChange
+
+LARGE_EVENT_BYTES = 16 << 10
+"""Size above which all clients share one copy of an event, whatever their positions and prefixes are."""
 
 _FRAMING_BYTES = 80
 """Approximate number of bytes that an event adds to the key and the value of a change."""
@@ -37,24 +40,27 @@ class ChangeBatch(NamedTuple):
         ]
         return ChangeBatch(changes, self.position)
 
-    def split(self, max_bytes: int, max_events: float = math.inf) -> Iterator["ChangeBatch"]:
-        """Yield at least one batch. Each ends with the revision that reaches a limit, so no revision is divided."""
+    def split(self, max_bytes: int) -> Iterator["ChangeBatch"]:
+        """Yield at least one batch. Each ends with the revision that reaches the limit, so no revision is divided."""
         changes: list[KeyChange] = []
-        size_bytes = events = 0
+        size_bytes = 0
         for _, revision in groupby(self.changes, _revision_of):
-            if size_bytes >= max_bytes or events >= max_events:
+            if size_bytes >= max_bytes:
                 yield ChangeBatch(changes, changes[-1].revision)
                 changes = []
-                size_bytes = events = 0
-            events += 1
+                size_bytes = 0
             for change in revision:
                 changes.append(change)
                 size_bytes += _FRAMING_BYTES + len(change.key or "") + len(change.value or b"")
         yield ChangeBatch(changes, self.position)
 
 
+Message: TypeAlias = bytes | tuple[bytes | memoryview, ...]
+"""Bytes to send, possibly in several parts, so that shared ones need not be copied."""
+
+
 class EncodedEvents(NamedTuple):
-    data: bytes
+    data: Message
     last_id: int
     """ID of the last event in `data`, or 0 if there is none."""
 
@@ -66,7 +72,33 @@ def encode_events(changes: Sequence[KeyChange], prefix: str) -> EncodedEvents:
         members = b",".join([_encode_change(change, prefix) for change in group])
         data = b'{"revision":%d,"changes":[%s]}' % (revision, members)
         events.append(b"id: %d\nevent: change\ndata: %s\n\n" % (revision, data.translate(_NEWLINES_TO_SPACES)))
-    return EncodedEvents(b"".join(events), changes[-1].revision if changes else 0)
+    return EncodedEvents(_join(events), changes[-1].revision if changes else 0)
+
+
+def _join(events: Sequence[bytes]) -> Message:
+    if sum(map(len, events)) <= LARGE_EVENT_BYTES:
+        return b"".join(events)
+    parts: list[bytes | memoryview] = []
+    for is_large, run in groupby(events, lambda event: len(event) > LARGE_EVENT_BYTES):
+        alike = list(run)
+        parts += map(_share, alike) if is_large else [b"".join(alike)]
+    return tuple(parts)
+
+
+class _LargeEvent(bytearray):
+    """Unlike `bytes`, this class allows weak references."""
+
+
+_large_events = WeakValueDictionary[int, _LargeEvent]()
+"""The large events that wait to be sent, by the hash of their bytes. An event leaves with its last view."""
+
+
+def _share(event: bytes) -> memoryview:
+    """Return a view of the same bytes, in memory that is shared with each client that still waits for them."""
+    shared = _large_events.get(hash(event))
+    if shared is None or shared != event:  # type: ignore[comparison-overlap]  # they compare by content
+        shared = _large_events[hash(event)] = _LargeEvent(event)
+    return memoryview(shared).toreadonly()
 
 
 def _encode_change(change: KeyChange, prefix: str) -> bytes:
@@ -82,7 +114,4 @@ def _encode_change(change: KeyChange, prefix: str) -> bytes:
 def _members_with_prefix(document: bytes, prefix: str) -> bytes:
     if not document.startswith(b"{"):
         return b"{}"
-    members = _split_members(document).items()
-    return b"{%s}" % b",".join(
-        b"%s:%s" % (encode_json(key), bytes(value)) for key, value in members if key.startswith(prefix)
-    )
+    return encode_json({key: value for key, value in _split_members(document).items() if key.startswith(prefix)})
