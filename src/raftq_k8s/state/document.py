@@ -86,18 +86,19 @@ class ChangeHistory:
     """
 
     def __init__(self, starts_after: Index = NO_INDEX) -> None:
-        self._changes: deque[tuple[Index, str | None, bytes | None]] = deque()
+        self._changes: deque[KeyChange] = deque()
         self._size_bytes = 0
         self.oldest = starts_after
         """Revision at which the history starts. All later changes are available."""
 
     def add(self, revision: Index, key: str | None, value: bytes | None) -> None:
         changes = self._changes
-        changes.append((revision, key, value))
+        changes.append(KeyChange(revision, key, value))
         self._size_bytes += len(key or "") + len(value or b"")
         while len(changes) > MAX_CHANGES or self._size_bytes > MAX_CHANGE_BYTES:
-            self.oldest, dropped_key, dropped_value = changes.popleft()
-            self._size_bytes -= len(dropped_key or "") + len(dropped_value or b"")
+            dropped = changes.popleft()
+            self.oldest = dropped.revision
+            self._size_bytes -= len(dropped.key or "") + len(dropped.value or b"")
 
     def since(self, revision: int) -> tuple[KeyChange, ...]:
         """Return all changes after `revision`, in order. Raises `HistoryCompacted` if some are no longer kept."""
@@ -105,9 +106,9 @@ class ChangeHistory:
             raise HistoryCompacted(self.oldest)
         later = []
         for change in reversed(self._changes):
-            if change[0] <= revision:
+            if change.revision <= revision:
                 break
-            later.append(KeyChange(*change))
+            later.append(change)
         return tuple(reversed(later))
 
 
