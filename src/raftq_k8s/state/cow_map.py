@@ -52,7 +52,7 @@ MAX_PACKED_BYTES: Final = 512
 BATCH_SEGMENTS: Final = 32
 """Number of segments that are searched and decoded in one step."""
 
-_SEARCHES_PER_PAUSE: Final = 32
+SEARCHES_PER_PAUSE: Final = 32
 """A search that finds nothing yields an empty batch after this many steps, so that its caller can do other work."""
 
 PAGE_SLOTS: Final = 128
@@ -109,17 +109,17 @@ class FrozenMap(msgspec.Struct, frozen=True):
             if prefix:
                 records = b"".join([start + rest.partition(b"\xff")[0] for rest in records.split(start)[1:]])
             if records:
-                batch = self._decode(records)
+                batch = self.decode(records)
                 if limit is not None:
                     if len(batch) >= limit:
                         yield batch[:limit]
                         return
                     limit -= len(batch)
                 yield batch
-            elif number % _SEARCHES_PER_PAUSE == 0:
+            elif number % SEARCHES_PER_PAUSE == 0:
                 yield []
 
-    def _decode(self, records: bytes) -> list[KeyItem]:
+    def decode(self, records: bytes) -> list[KeyItem]:
         fields = records.replace(b"\xff", b"\xfe").split(b"\xfe")
         keys = map(bytes.decode, fields[1::3])
         revisions = msgspec.json.decode(b"[%b]" % b",".join(fields[3::3]))  # much faster than `int` for each

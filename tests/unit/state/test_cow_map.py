@@ -180,7 +180,7 @@ def test_search_without_matches_pauses_regularly(monkeypatch: pytest.MonkeyPatch
 
 def test_prefix_decodes_only_the_matching_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     decoded: list[bytes] = []
-    monkeypatch.setattr(FrozenMap, "_decode", lambda self, records: decoded.append(records))
+    monkeypatch.setattr(FrozenMap, "decode", lambda self, records: decoded.append(records))
     list(tickets(2000).freeze().batches("ticket/123"))
     assert b"".join(decoded).count(b"ticket/") == 11
 
