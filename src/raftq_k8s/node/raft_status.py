@@ -9,7 +9,7 @@ from raftq_k8s.node.status import MemberStatus, NodeStatus, RaftRole, time_left
 from raftq_k8s.raft import other_clusters
 from raftq_k8s.raft.consensus import Consensus
 from raftq_k8s.raft.membership import Member
-from raftq_k8s.raft.types import Instant, MemberId
+from raftq_k8s.raft.types import NO_INDEX, Instant, MemberId
 
 
 def with_raft_state(
@@ -49,18 +49,29 @@ def member_statuses(
     last_index = state.log.last_index
 
     def status_of(member: Member) -> MemberStatus:
-        follower = followers.get(member.name)
-        return MemberStatus(
+        status = MemberStatus(
             name=member.name,
             incarnation=member.incarnation,
             kind="learner" if member in membership.learners else "voter",
             connected=member.name == state.me or connected(member.name),
-            match_index=follower.match_index if follower is not None else None,
-            lag=last_index - follower.match_index if follower is not None else None,
-            rtt_ms=follower.round_trip if follower is not None else None,
-            last_seen_ms=now - follower.last_heard_at if follower is not None else None,
+            match_index=None,
+            lag=None,
+            rtt_ms=None,
+            last_seen_ms=None,
             http_address=peers.http_address(member.name),
             volume_full=peers.is_disk_full(member.name),
+        )
+        if (follower := followers.get(member.name)) is None:
+            return status
+        silence = now - follower.last_heard_at
+        has_responded = follower.match_index > NO_INDEX or follower.round_trip is not None
+        is_responding = status.connected and silence <= state.config.maximum_election_timeout
+        return msgspec.structs.replace(
+            status,
+            match_index=follower.match_index,
+            lag=last_index - follower.match_index if has_responded else None,
+            rtt_ms=follower.round_trip if is_responding else None,
+            last_seen_ms=silence,
         )
 
     return tuple(map(status_of, membership.members))

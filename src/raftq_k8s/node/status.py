@@ -60,9 +60,13 @@ class MemberStatus(msgspec.Struct, frozen=True):
     match_index: Index | None
     """Highest index of the leader's log that the member has confirmed as stored on its disk."""
     lag: int | None
-    """Number of entries of the leader's log that the member has not confirmed yet."""
+    """Number of entries of the leader's log that the member has not confirmed yet. `None` until the member has
+    responded to this leader.
+    """
     rtt_ms: Milliseconds | None
-    """Round-trip time of the latest acknowledged heartbeat."""
+    """Round-trip time of the latest acknowledged heartbeat. `None` if the member is disconnected, or has been silent
+    for the maximum election timeout.
+    """
     last_seen_ms: Milliseconds | None
     """Milliseconds since the member last responded to the leader. If it has not responded yet, the time counts from
     when the leader started tracking it.

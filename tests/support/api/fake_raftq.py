@@ -198,7 +198,6 @@ class FakeMembers:
                 connected=False,
                 match_index=Index(0),
                 lag=13,
-                rtt_ms=60.0,
                 last_seen_ms=9000.0,
             ),
         )

@@ -256,6 +256,29 @@ def test_only_the_leader_reports_lag_of_members() -> None:
     assert DriverCluster("a", bootstrapped=False, disks_complete=False)["a"].driver.members(0.0) == ()
 
 
+def test_new_leader_reports_no_lag_for_a_member_that_has_not_responded_to_it() -> None:
+    cluster, old = led()
+    cluster.cut = {old}
+    cluster.advance(5 * CONFIG.maximum_election_timeout)
+    new = last(cluster, cluster.others(old)[0])[1]
+    lags = {status.name: status.lag for status in cluster[new].driver.members(cluster.now) if status.name != new}
+    assert lags == {name: None if name == old else 0 for name in cluster.others(new)}
+
+
+def test_member_that_is_disconnected_or_silent_has_no_round_trip_time() -> None:
+    cluster, leader = led("a", "b", "c", "d", "e")
+    silent, disconnected, *others = cluster.others(leader)
+
+    def measured() -> set[str]:
+        return {status.name for status in cluster[leader].driver.members(cluster.now) if status.rtt_ms is not None}
+
+    cluster.cut = {silent, disconnected}
+    cluster[leader].connected.remove(disconnected)
+    assert measured() == {silent, *others}
+    cluster.advance(2 * CONFIG.maximum_election_timeout)
+    assert measured() == {*others}
+
+
 def test_ineligible_node_starts_no_election_after_bootstrap() -> None:
     cluster = DriverCluster("a", "b", bootstrapped=False, disks_complete=False)
     cluster["a"].driver.set_eligible(False, cluster.now)
