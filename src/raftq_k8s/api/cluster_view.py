@@ -122,10 +122,16 @@ def summarize(
     best = leading if leading is not None and leading.status.role is RaftRole.LEADER else own
     label = best.status.label if leader in (None, best.status.member) else _label_seen_by_follower(best.status)
     labelled = (leader,) if label is None else label.leaders
-    failovers = merge_failovers({name: answer.failovers for name, answer in answers.items()})
+    failovers = _merge_histories({name: answer.failovers for name, answer in answers.items()})
+    members = [
+        replace(each, connected=False)
+        if each.name != leader and _is_silent(each, answers.get(each.name), each.name in problems, failovers)
+        else each
+        for each in best.members
+    ]
     led_since = next((each.at for each in failovers if (each.to, each.term) == (leader, newest.term)), None)
     leader_for_s = None if led_since is None else max(0.0, now_s - led_since)
-    voters = [member.connected and member.name not in unable for member in best.members if member.kind == "voter"]
+    voters = [member.connected and member.name not in unable for member in members if member.kind == "voter"]
     holders = (name for name, answer in current.items() if answer.status.label and answer.status.label.held)
     leader_health = best.status.health if best.status.member == leader else HealthReport()
     if _is_replacing_predecessor(leader_health.direct_route, leader_for_s):
@@ -157,7 +163,7 @@ def summarize(
             _summarize_member(
                 member, leader, member.name in labelled, answers.get(member.name), problems.get(member.name), now
             )
-            for member in best.members
+            for member in members
         ),
         last_failover=next((each for each in reversed(failovers) if each.from_ is not None), None),
         failovers=failovers,
@@ -168,6 +174,7 @@ def summarize(
         direct_route=leader_health.direct_route,
         ports=leader_health.ports,
         document=_latest_document_size(current.values()),
+        leaderless_at_least=leader is None and own.status.leader_changes == 0,
     )
     conflict = find_cluster_conflict(view)
     return view if conflict is None else replace(view, routing_problems=(conflict, *view.routing_problems))
@@ -184,6 +191,38 @@ def _confirmed_leader(newest: StatusReport, current: Mapping[MemberId, Answer]) 
     if named is not None and named.status.term == newest.term and named.status.role is not RaftRole.CANDIDATE:
         return named.status.leader
     return newest.leader
+
+
+def _merge_histories(histories: Mapping[MemberId, Sequence[Failover]]) -> tuple[Failover, ...]:
+    """Merge the members' histories, without the reasons that none of these members knows.
+
+    A follower records the first leader that it finds as `first`, even if that leader was elected long before.
+    """
+
+    def is_hearsay(change: Failover) -> bool:
+        witnesses = [name for name, history in histories.items() if any(each.term == change.term for each in history)]
+        return len(witnesses) == 1 and change.to not in witnesses
+
+    merged = merge_failovers(histories)
+    return tuple(
+        replace(each, reason="unknown") if each.reason == "first" and is_hearsay(each) else each for each in merged
+    )
+
+
+def _is_silent(member: MemberStatus, answer: Answer | None, has_problem: bool, failovers: Sequence[Failover]) -> bool:
+    """Return whether a member responds neither to the leader nor to this agent.
+
+    The connections to a frozen process or a lost node stay open for several seconds, so they do not show this.
+    """
+    if member.rtt_ms is not None:
+        return False
+    if has_problem and member.last_seen_ms is not None:  # only a leader reports `last_seen_ms`
+        return True
+    if answer is None or answer.status.role is not RaftRole.LEADER:
+        return False
+    # The query of a leader that has just been replaced for its silence may not have timed out yet.
+    later = (each for each in failovers if each.term > answer.status.term)
+    return any((each.from_, each.reason) == (member.name, "silent") for each in later)
 
 
 def _is_replacing_predecessor(route: DirectRouteReport | None, leader_for_s: float | None) -> bool:

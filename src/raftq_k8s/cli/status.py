@@ -40,7 +40,7 @@ from raftq_k8s.verdict.problems import CLUSTER_REPLACED
 from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic, may_be_cut_off
 
 _CALL_TIMEOUT_S = 3.0
-_NOT_IN_JSON = ("leader_endpoints", "outage", "direct_route", "ports", "document")
+_NOT_IN_JSON = ("leader_endpoints", "outage", "direct_route", "ports", "document", "leaderless_at_least")
 
 commands = typer.Typer()
 
@@ -192,7 +192,8 @@ def _title(view: ClusterView) -> RenderableType:
     if view.cluster is None:
         return Text.assemble((view.asked, "bold"), " does not belong to a cluster yet")
     if view.leader is None:
-        since = f" for {format_seconds(view.leaderless_s)}" if view.leaderless_s else ""  # 0 if it is unknown
+        at_least = "at least " if view.leaderless_at_least else ""
+        since = f" for {at_least}{format_seconds(view.leaderless_s)}" if view.leaderless_s else ""  # 0 if it is unknown
         leader = Text(f"no leader{since}", "bold red")
     else:
         since = "" if view.leader_for_s is None else f" for {format_seconds(view.leader_for_s)}"

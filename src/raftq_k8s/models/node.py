@@ -180,7 +180,8 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     """Why the leader changed. `first`: this process knew no earlier leader. `transfer`: leadership was transferred.
     `connection-lost`: the connection to the previous leader broke. `silent`: this member stopped receiving messages
     from the previous leader. `quorum-lost`: this member was the leader and lost contact with a quorum. `deposed`: this
-    member was the leader and saw a higher term.
+    member was the leader and saw a higher term. `unknown` (only in `/v1/cluster`): no responding member saw the
+    election, which may have been earlier than `at`.
     """
     duration_ms: Milliseconds
     """Milliseconds from the last contact with the previous leader until the new leader was known. On the previous

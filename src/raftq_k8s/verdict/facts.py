@@ -100,23 +100,23 @@ class MemberView(msgspec.Struct, frozen=True):
     """Name of the member."""
     role: str
     """Role of the member: `leader`, `follower`, `learner`, `candidate` or `away`. `away` means that the leader has no
-    connection to the member. If the leader is unavailable, the connections of the responding agent are used instead.
-    A member is also `away` if its volume was emptied, if it is excluded, or if it has stopped on a full volume.
-    `waiting_for` says so.
+    connection to the member, or that the member responds neither to the leader nor to the responding agent. If the
+    leader is unavailable, the connections of the responding agent are used instead. A member is also `away` if its
+    volume was emptied, if it is excluded, or if it has stopped on a full volume. `waiting_for` says so.
     """
     kind: str
     """Kind of membership: `voter` or `learner`."""
     lag: int | None
-    """Number of log entries that the member has not confirmed to the leader. `None` for the leader itself, and if the
-    leader is unavailable.
+    """Number of log entries that the member has not confirmed to the leader. `None` for the leader itself, if the
+    leader is unavailable, and if the member has not responded to this leader yet.
     """
     last_seen_ms: Milliseconds | None
     """Milliseconds since the member last responded to the leader. `None` for the leader itself, and if the leader is
     unavailable.
     """
     rtt_ms: Milliseconds | None
-    """Round-trip time of the latest acknowledged heartbeat, in milliseconds. `None` for the leader itself, and if the
-    leader is unavailable.
+    """Round-trip time of the latest acknowledged heartbeat, in milliseconds. `None` for the leader itself, if the
+    leader is unavailable, and if the member does not respond to the leader.
     """
     log_entries: int | None
     """Number of entries in the member's log."""
@@ -238,6 +238,8 @@ class ClusterView(msgspec.Struct, frozen=True):
     """What the leader has found on its routed ports. `None` without a leader or a port check, or if it is unknown."""
     document: DocumentSize | None = None
     """Size of the replicated document, according to the responding member that has applied the most log entries."""
+    leaderless_at_least: bool = False
+    """Whether `leaderless_s` counts from the start of the responding member, which has known no leader since."""
 
     @property
     def last_election(self) -> Failover | None:

@@ -148,6 +148,40 @@ def test_first_leader_after_a_restart_is_no_failover() -> None:
     assert (view.leader_for_s, view.last_failover) == (60.0, moved)
 
 
+@pytest.mark.parametrize(
+    ("rtt_ms", "problems", "role", "tolerates"),
+    [(None, {"raftq_2": "timed out"}, "away", 0), (None, {}, "follower", 1), (0.4, {"raftq_2": "401"}, "follower", 1)],
+)
+def test_connected_member_is_away_if_it_responds_neither_to_the_leader_nor_over_http(rtt_ms, problems, role, tolerates):
+    third = msgspec.structs.replace(member(THIRD), rtt_ms=rtt_ms, last_seen_ms=2500.0)
+    leading = answer(ME, RaftRole.LEADER, 8, ME)._replace(members=[member(ME), member(OTHER), third])
+    view = view_of(leading, answer(THIRD, RaftRole.FOLLOWER, 8, ME), **problems)
+    assert (roles(view)[THIRD], view.tolerates) == (role, tolerates)
+
+
+@pytest.mark.parametrize(
+    ("reason", "last_role", "role"),
+    [
+        ("silent", RaftRole.LEADER, "away"),
+        ("silent", RaftRole.FOLLOWER, "follower"),
+        ("transfer", RaftRole.LEADER, "follower"),
+    ],
+)
+def test_leader_that_was_replaced_for_its_silence_is_away_until_it_responds(reason, last_role, role):
+    replaced = Failover(1e9, OTHER, ME, Term(8), reason, 1200.0)
+    view = view_of(
+        answer(ME, RaftRole.LEADER, 8, ME)._replace(failovers=[replaced]), answer(OTHER, last_role, 7, OTHER)
+    )
+    assert roles(view)[OTHER] == role
+
+
+@pytest.mark.parametrize(("witnesses", "reason"), [([ME], "unknown"), ([OTHER], "first"), ([ME, THIRD], "first")])
+def test_one_follower_that_has_found_a_leader_does_not_know_why_it_was_elected(witnesses, reason):
+    found = [Failover(1e9, None, OTHER, Term(8), "first", 900.0)]
+    view = view_of(*(answer(name, RaftRole.FOLLOWER, 8, None)._replace(failovers=found) for name in witnesses))
+    assert [each.reason for each in view.failovers] == [reason]
+
+
 # ---------------------------------------------------------------------------------------------------------- collecting
 
 

@@ -108,9 +108,13 @@ def test_lost_quorum_is_shown(snapshot):
 
 
 def test_time_without_leader_is_shown(snapshot):
-    text = title(picture(own={}, leader=None, leaderless_ms=12_000.0))
+    text = title(picture(own={}, leader=None, leaderless_ms=12_000.0, leader_changes=1))
     assert "12 s" in text
     snapshot(text)
+
+
+def test_time_without_leader_is_a_lower_bound_if_the_agent_has_never_seen_one():
+    assert "at least 12 s" in title(picture(own={}, leader=None, leaderless_ms=12_000.0))
 
 
 def test_duration_of_leadership_needs_the_same_term():
@@ -185,7 +189,7 @@ def test_commit_is_shown_beside_the_version():
 
 def test_fast_transfer_is_shown_in_milliseconds(snapshot):
     history = (Failover(NOW_S - 60, "raftq-0", "raftq-1", 3, "transfer", 9.9),)
-    last = picture(history=history).strip().splitlines()[-1]
+    last = picture(history=history, width=100).strip().splitlines()[-1]
     assert re.search(r"9\.9 ms.*raftq-0 → raftq-1", last)
     snapshot(last)
 
