@@ -35,7 +35,7 @@ class Workloads(msgspec.Struct, frozen=True):
     services: tuple[ServiceStatus, ...]
     """The leader Services."""
     problem: str | None
-    """Why the singletons could not be listed, or `None` if they were listed."""
+    """Why the singletons could not be listed, or `None` if they were listed or none is running."""
     namespaces: dict[str, str]
     """Error messages by namespace, for the namespaces whose leader Services cannot be read."""
 
@@ -53,6 +53,8 @@ class WorkloadApi:
         """List the singletons and leader Services (used by the web UI)."""
         credentials = Credentials.of_client(request) if self._needs_token else None
         elections, problem = await self._read_elections(credentials)
+        if not self._raftq.state.elections.holders:
+            problem = None  # this agent's copy of the log shows that no singleton runs, so nothing is missing
         services = ServiceList((), {}) if self._services is None else self._services.list()
         return json_response(Workloads(_first(elections), _first(services.services), problem, services.problems))
 

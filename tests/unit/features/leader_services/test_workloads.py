@@ -1,6 +1,7 @@
 """What the live page shows of other workloads, through an agent that does not lead."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import ClientSession, web
@@ -36,8 +37,10 @@ async def leader():
     await runner.cleanup()
 
 
-async def read(leader_http, *, leads=False):
+async def read(leader_http, *, leads=False, has_holder=False):
     raftq = FakeRaftq()
+    if has_holder:
+        raftq.state.elections.holders["shop/jobs"] = Mock()
     raftq.set_status(role=RaftRole.LEADER if leads else RaftRole.FOLLOWER, leader_http=leader_http)
     services = FakeLeaderServices()
     services.problems = {"stock": "the agents may not list services"}
@@ -68,6 +71,10 @@ async def test_long_list_is_cut(leader, monkeypatch):
 
 async def test_missing_elections_have_a_reason(leader, snapshot):
     leader.status = 500
-    assert "500" in (await read(leader.address))["problem"]
-    snapshot((await read(""))["problem"])
+    assert "500" in (await read(leader.address, has_holder=True))["problem"]
+    snapshot((await read("", has_holder=True))["problem"])
     assert (await read("", leads=True))["problem"] is None
+
+
+async def test_nothing_is_missing_if_no_singleton_runs():
+    assert (await read(""))["problem"] is None
