@@ -14,7 +14,7 @@ __all__ = ["forked_agents", "own_ports"]
 playwright = pytest.importorskip("playwright.async_api")
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="session")
+@pytest_asyncio.fixture(scope="package", loop_scope="session")
 async def agents(tmp_path_factory):
     """Start agents with long timeouts, so that the CPU load of a starting browser does not cause an election."""
     async with labelled_cluster(tmp_path_factory.mktemp("agents"), *LONG_TIMEOUTS) as (running, kube):
@@ -29,7 +29,7 @@ async def cluster(agents, request):
         yield running
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="session")
+@pytest_asyncio.fixture(scope="package", loop_scope="session")
 async def window():
     """Open one window for all tests. A new one costs Chromium seconds of CPU time, which is far more than a tab."""
     async with playwright.async_playwright() as running:

@@ -1,87 +1,36 @@
-"""Tests of the web UI in a browser, with real agents: what it shows during a failover, and how it handles failures."""
+"""Tests of what the web UI shows for a state of the cluster, in a browser."""
 
-import asyncio
 import json
 import re
-from contextlib import asynccontextmanager
 
 import msgspec
 import pytest
-from aiohttp import ClientSession, web
 
-from raftq_k8s.api.ui import describe_view
 from raftq_k8s.cli.status import describe_document
-from raftq_k8s.client import Client
 from raftq_k8s.controllers.pods.outages import OutageHistory
 from raftq_k8s.features.lease import LONGEST_LEASE
 from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.node.status import TransferCause
-from raftq_k8s.release import VERSION
-from raftq_k8s.verdict.facts import ClusterView
+from tests.browser.page_parts import (
+    MARKS,
+    card,
+    change,
+    expect,
+    is_away,
+    is_live,
+    leader_and_follower,
+    open_data,
+    pretend_cluster,
+)
 from tests.support.agents.browser_cluster import page_of
-from tests.support.agents.labelled_cluster import labelled_cluster
-from tests.support.agents.shared_agents import LONG_TIMEOUTS
-from tests.support.prerequisites import CHROMIUM
 
-playwright = pytest.importorskip("playwright.async_api")
 axe = pytest.importorskip("axe_playwright_python.async_playwright")
 
-pytestmark = [CHROMIUM.mark, pytest.mark.asyncio(loop_scope="session"), pytest.mark.xdist_group("browser")]
-playwright.expect.set_options(timeout=60_000)
-
-
-def expect(locator):
-    return playwright.expect(locator)
-
-
-async def is_live(page):
-    await expect(page.locator(".bar [role=status].good")).to_be_visible()
-
-
-def card(page, agent):
-    return page.get_by_role("listitem").filter(has=page.get_by_role("heading", name=agent.name))
-
-
-async def is_away(page, agent):
-    await expect(card(page, agent)).to_have_class(re.compile(r"\baway\b"))
-    await expect(card(page, agent).locator(".role")).to_have_text("unreachable")
-
-
-async def open_data(page):
-    await page.locator("details.panel > summary").click()
-
-
-async def pretend_cluster(page, agent, observed=None, **changes):
-    """Open an agent's web UI, and replace the given fields in the cluster state that it receives."""
-    view = json.loads((await agent.request("GET", "/v1/cluster")).body) | changes
-    view |= msgspec.to_builtins(describe_view(msgspec.convert(view, ClusterView), observed or OutageHistory(10.0, ())))
-    stream = {"content_type": "text/event-stream", "body": f"event: cluster\ndata: {json.dumps(view)}\n\n"}
-    await page.route("**/ui/events*", lambda route: route.fulfill(**stream))
-    await page.goto(page_of(agent))
-
-
-def change(at, old, new, term, reason="transfer"):
-    return {"from": old, "to": new, "term": term, "at": at, "reason": reason, "duration_ms": 163}
-
-
-async def leader_and_follower(cluster):
-    leader = await cluster.leader()
-    return leader, next(agent for agent in cluster.agents if agent is not leader)
+pytestmark = MARKS
 
 
 # ------------------------------------------------------------------------------------------------------------- cluster
-
-
-async def test_failover_is_seen_while_it_happens(cluster, page):
-    leader, follower = await leader_and_follower(cluster)
-    await page.goto(page_of(follower))
-    await expect(page.get_by_role("heading", level=1)).to_contain_text(leader.name)
-    await leader.kill()
-    await is_away(page, leader)
-    next_leader = await cluster.leader()
-    await expect(page.get_by_role("heading", level=1)).to_contain_text(next_leader.name)
-    await expect(page.get_by_role("row").nth(1)).to_contain_text(f"{leader.name} → {next_leader.name}")
 
 
 async def test_label_that_contradicts_raft_is_reported(agents, cluster, page):
@@ -312,39 +261,6 @@ async def test_programs_stay_on_the_page_while_there_is_no_leader(cluster, page,
     await expect(row).to_be_visible()
 
 
-async def test_data_is_text_and_never_markup(cluster, page):
-    leader, follower = await leader_and_follower(cluster)
-    markup = "<img src=x onerror=alert(1)>"
-    await leader.request(
-        "PUT", "/v1/data", json.dumps({markup: {"html": markup, "long": 12345678901234567890}}).encode()
-    )
-    assert (await follower.get("/v1/data")).status == 200, "the follower must have applied the write"
-    await page.goto(page_of(follower))
-    await open_data(page)
-    await page.get_by_text(markup, exact=True).click()
-    await expect(page.locator("pre")).to_have_text(f'{{"html": "{markup}", "long": 12345678901234567890}}')
-    assert await page.locator("img").count() == 0
-
-
-@pytest.mark.long
-async def test_document_with_a_large_first_value_is_not_shown_as_empty(cluster, page):
-    document = {"revision": 2, "keys": {"a": {"revision": 2, "value": "x" * (300 << 10)}}}
-    truncated = json.dumps(document, separators=(",", ":"))[:-10]
-    await page.route("**/v1/data?*", lambda route: route.fulfill(body=truncated))
-    await page.goto(page_of(cluster.agents[0]))
-    await open_data(page)
-    await expect(page.locator(".data .notice")).to_contain_text("too large")
-
-
-async def test_beginning_of_a_long_document_is_shown(cluster, empty_page):
-    complete = '"a{":{"revision":12,"value":"\\"}{"},"b":{"revision":13,"value":[{}]}'
-    text = f'{{"revision":21,"keys":{{{complete},"c":{{"revision":9,"value":"}}}}'
-    found = await empty_page.evaluate(
-        "async (text) => (await import(new URL('ui/files/data.js', location))).parseKeys(text)", text
-    )
-    assert [(each["key"], each["value"]) for each in found["keys"]] == [("a{", '"\\"}{"'), ("b", "[{}]")]
-
-
 async def test_leader_from_before_all_agents_restarted_has_led_for_longer_than_they_know(cluster, page, snapshot):
     leader, follower = await leader_and_follower(cluster)
     seen = change(1000, None, follower.name, 1, reason="first")
@@ -430,160 +346,13 @@ async def test_long_time_of_the_leader_is_on_one_line(cluster, page):
 async def test_recording_begins_again_after_the_clock_was_set_back(cluster, empty_page):
     times = await empty_page.evaluate(
         """async () => {
-          const recording = new (await import(new URL("ui/files/plots.js", location))).Recording();
-          const view = { members: [], traffic: {}, outages: [], outages_known_from: 0 };
+          const recording = new (await import(new URL("ui/files/recording.js", location))).Recording();
+          const view = { members: [], failovers: [], traffic: {}, outages: [], outages_known_from: 0 };
           for (const at of [5000, 5001, 1000, 1001]) recording.add({ ...view, at });
           return recording.times;
         }"""
     )
     assert times == [1000, 1001]
-
-
-# ---------------------------------------------------------------------------------------------------------- connection
-
-
-async def test_page_connects_again_after_its_agent_restarted(cluster, page):
-    agent = cluster.agents[0]
-    await page.goto(page_of(agent))
-    await is_live(page)
-    await agent.kill()
-    await expect(page.locator(".notice.bad").get_by_role("alert")).to_be_visible()
-    await expect(page).to_have_title("Not connected · raftq")
-    agent.start()
-    await is_live(page)
-    await expect(page).not_to_have_title("Not connected · raftq")
-    await expect(page.get_by_role("alert")).to_have_count(0)
-
-
-@pytest.mark.long
-async def test_page_behind_a_buffering_proxy_polls_and_says_so(cluster, page):
-    agent = cluster.agents[0]
-
-    async def forward(request):
-        url = f"http://127.0.0.1:{agent.http_port}{request.raw_path}"
-        async with ClientSession() as http, http.get(url) as response:
-            body = await response.read()  # buffers the whole body, so an endless stream is never forwarded
-            return web.Response(body=body, headers={"Content-Type": response.headers["Content-Type"]})
-
-    runner = web.ServerRunner(web.Server(forward), shutdown_timeout=0.1)
-    await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0).start()
-    await page.goto(f"http://127.0.0.1:{runner.addresses[0][1]}/ui")
-    await expect(page.locator(".notice", has_text="/ui/events")).to_be_visible()
-    await is_live(page)
-    await runner.cleanup()
-
-
-async def enter_token(page, token):
-    await expect(page.get_by_label("API token")).to_be_focused()
-    await page.keyboard.insert_text(token)
-    await page.keyboard.press("Enter")
-
-
-async def enter_wrong_tokens(page):
-    """Check that the form begins without an error, and that it shows each refusal."""
-    field, alert = page.get_by_label("API token"), page.locator("form").get_by_role("alert")
-    await expect(field).to_be_focused()
-    await expect(alert).to_have_count(0)
-    await expect(page.get_by_text("Bearer")).to_have_count(0)
-    await enter_token(page, "\u201cwrong\u201d")  # no header can contain these quotation marks
-    await field.clear()
-    await enter_token(page, "wrong")
-    await expect(alert).to_be_visible()
-    await expect(field).to_have_attribute("aria-invalid", "true")
-    await expect(alert).not_to_have_css("color", await field.evaluate("field => getComputedStyle(field).color"))
-    first = await alert.inner_text()
-    await enter_token(page, "wrong")
-    await expect(alert).not_to_have_text(first)
-    await expect(alert).to_be_visible()
-    assert (await axe.Axe().run(page, context="form.token")).violations_count == 0
-
-
-@asynccontextmanager
-async def cluster_with_tokens(folder, tokens, *arguments):
-    (folder / "token").write_text(tokens)
-    arguments = ("--token-file", str(folder / "token"), *LONG_TIMEOUTS, *arguments)
-    async with labelled_cluster(folder, *arguments) as (cluster, _):
-        await asyncio.gather(*(cluster.until(agent.ready, "an agent") for agent in cluster.agents))
-        yield cluster
-
-
-def replace_tokens(folder, tokens):
-    (folder / "next").write_text(tokens)
-    (folder / "next").replace(folder / "token")
-
-
-async def shows_all_members(page):
-    await expect(page.locator(".card .about dd", has_text=VERSION)).to_have_count(3)
-    await is_live(page)
-
-
-async def test_only_the_data_panel_asks_for_the_token_by_default(page, tmp_path):
-    async with cluster_with_tokens(tmp_path, "open sesame") as cluster:
-        agent = cluster.agents[0]
-        await Client(agent.url, token="open sesame", timeout_s=60.0).put("colour", "blue")
-        await page.goto(page_of(agent))
-        await shows_all_members(page)
-        await expect(page.get_by_label("API token")).to_have_count(0)
-        await open_data(page)
-        await enter_wrong_tokens(page)
-        await enter_token(page, "open sesame")
-        await expect(page.locator(".keys .key")).to_have_text("colour")
-
-        replace_tokens(tmp_path, "rotated")
-
-        async def is_rotated():
-            return (await agent.request("GET", "/v1/data", headers={"Authorization": "Bearer rotated"})).status == 200
-
-        await cluster.until(is_rotated, "the new token")
-        await page.get_by_role("button", name="Refresh").click()
-        await expect(page.locator("form").get_by_role("alert")).to_be_visible()
-        await is_live(page)
-        await enter_token(page, "rotated")
-        await expect(page.locator(".keys .key")).to_have_text("colour")
-
-
-async def test_each_page_uses_its_own_token_and_asks_again_after_a_rotation(window, page, tmp_path):
-    async with (
-        cluster_with_tokens(tmp_path, "new\nold", "--auth-reads", "on") as cluster,
-        await window.new_page() as other,
-    ):
-        await other.goto(page_of(cluster.agents[0]))
-        await enter_token(other, "new")
-        await shows_all_members(other)
-        await page.goto(page_of(cluster.agents[0]))  # the page with the old token connects last
-        await enter_wrong_tokens(page)
-        await enter_token(page, "old")
-        await shows_all_members(page)
-
-        replace_tokens(tmp_path, "new")
-        await expect(page.locator("form").get_by_role("alert")).to_be_visible()
-        await expect(page.locator(".card")).to_have_count(0)
-        await shows_all_members(other)
-        await expect(other.locator(".card", has_text="403")).to_have_count(0)
-        await expect(other.get_by_label("API token")).to_have_count(0)
-        await enter_token(page, "new")
-        await shows_all_members(page)
-
-
-async def test_page_does_not_ask_for_a_token_that_would_not_help(cluster, page):
-    rejection = {"type": "urn:raftq:problem:forbidden", "detail": "wrong host"}
-    await page.route("**/ui/events*", lambda route: route.fulfill(status=403, json=rejection))
-    await page.goto(page_of(cluster.agents[0]))
-    await expect(page.get_by_role("alert")).to_contain_text("wrong host")
-    await expect(page.locator("#token")).to_have_count(0)
-
-
-@pytest.mark.long
-async def test_page_does_without_storage_where_the_browser_blocks_it(cluster, page):
-    await page.add_init_script(
-        """for (const name of ["localStorage", "sessionStorage"])
-             Object.defineProperty(window, name, { get() { throw new DOMException("blocked", "SecurityError"); } });"""
-    )
-    await page.goto(page_of(cluster.agents[0]))
-    await is_live(page)
-    await page.locator(".bar button").click()
-    await expect(page.locator("html")).to_have_attribute("data-theme", "dark")
 
 
 # ------------------------------------------------------------------------------------------------------- accessibility
@@ -609,3 +378,17 @@ async def test_page_fits_a_phone(cluster, page):
     await pretend_cluster(page, cluster.agents[0], leader=long)
     await expect(page.get_by_role("heading", level=1)).to_contain_text(long)
     assert await page.evaluate("document.documentElement.scrollWidth") <= 390
+
+
+async def test_each_reason_of_the_history_can_be_read_on_a_phone(cluster, page):
+    reasons = ["first", "connection-lost", "silent"]
+    names = [None, *(f"raftq-of-the-payments-{number}" for number in range(3))]
+    failovers = [change(900 + n, *names[n : n + 2], n + 1, reason) for n, reason in enumerate(reasons)]
+    await page.set_viewport_size({"width": 360, "height": 740})
+    await pretend_cluster(page, cluster.agents[0], at=1000, failovers=failovers)
+    for reason in reasons:
+        cell = page.locator(".history").get_by_role("cell", name=CHANGE_REASONS[reason].text)
+        await cell.scroll_into_view_if_needed()
+        await expect(cell).to_be_in_viewport(ratio=0.99)
+        assert await cell.evaluate("cell => cell.scrollWidth <= cell.clientWidth")
+    assert await page.evaluate("document.documentElement.scrollWidth") <= 360

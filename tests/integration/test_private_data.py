@@ -26,7 +26,7 @@ OPEN = {
     *("GET /leader", "GET /v1/leader", "GET /v1/leader/events", "GET /v1/status", "GET /v1/cluster"),
     *("GET /v1/members", "GET /v1/history", "GET /v1/pause", "GET /v1/application"),
     *("GET /v1/services", "GET /v1/leases", "GET /v1/elections"),
-    *("GET /", "GET /ui", "GET /ui/files/{name}", "GET /ui/events", "GET /ui/workloads"),
+    *("GET /", "GET /ui", "GET /ui/", "GET /ui/files/{name}", "GET /ui/events", "GET /ui/workloads"),
 }
 RETURNS_DATA = {"GET /v1/data", "GET /v1/data/{key}", "GET /v1/events", "GET /v1/snapshot"}
 CHANGES_OR_ADMINISTERS = {

@@ -3,7 +3,8 @@
 import { html, render, useEffect, useReducer, useRef, useState } from "./preact.js";
 import { Data } from "./data.js";
 import { ago, bytes, count, dayAndTime, duration, milliseconds } from "./format.js";
-import { Bands, changesWithin, leaderships, Lines, RANGES, Recording, unobserved, usualRange } from "./plots.js";
+import { Bands, changesWithin, Lines, RANGES, unobserved, usualRange, withoutTraffic } from "./plots.js";
+import { Recording, roleOf } from "./recording.js";
 import { ofBrowser } from "./storage.js";
 import { follow, wake } from "./stream.js";
 import { TokenForm } from "./token.js";
@@ -19,6 +20,8 @@ const ROUTING_HINTS = {
   "leader-application-unhealthy": "but its application is unhealthy",
   "no-leader-endpoint": "but no ready pod has it",
 };
+/** Seconds without a leader that still count as an ordinary election. */
+const ELECTION_S = 2;
 const CHANGES_SHOWN = 8;
 const PLOTS = { rtt: "Heartbeat round-trip time", persist: "Disk latency", commit: "Commit latency" };
 
@@ -32,15 +35,19 @@ function Page() {
   const receivedAt = useRef(0);
 
   useEffect(() => {
-    follow((next) => {
+    const onView = (next) => {
       recording.add(next);
       release.current ??= describeRelease(next);
       receivedAt.current = performance.now();
       setView(next);
-    }, setConnection);
+    };
+    follow(onView, (next) => {
+      if (next.state !== "live") recording.interrupt();
+      setConnection(next);
+    });
     setInterval(tick, 1000);
   }, []);
-  const isLive = connection.state === "live" || connection.state === "polling";
+  const isLive = connection.state === "live";
   const title = view ? `${isLive ? view.traffic.headline : "Not connected"} · raftq` : "raftq";
   useEffect(() => {
     document.title = title;
@@ -67,8 +74,8 @@ function Page() {
       ${view &&
       !connection.refusal &&
       html`<div class=${isLive ? "" : "stale"}>
-        <${Traffic} view=${view} />
-        <${Summary} view=${view} />
+        <${Traffic} view=${view} isLive=${isLive} />
+        <${Summary} view=${view} leaderships=${recording.leaderships} />
         <section class="panel" aria-labelledby="roles">
           <div class="head">
             <h2 id="roles">Roles over time</h2>
@@ -88,10 +95,11 @@ function Page() {
           ${Object.entries(PLOTS).map(([plot, title]) => {
             const lines = recording.lines(plot, view.at - range);
             if (lines.size === 0) return null;
-            return html`<${Lines} key=${plot} ...${{ title, lines, view, range }} times=${recording.times} />`;
+            const chart = { title, lines, view, range, times: recording.times, isSporadic: plot !== "rtt" };
+            return html`<${Lines} key=${plot} ...${chart} />`;
           })}
         </div>
-        <${Changes} view=${view} />
+        <${Changes} view=${view} leaderships=${recording.leaderships} />
         <${DataPanel} isLive=${isLive} revision=${view.revision} />
       </div>`}
     </main>
@@ -102,15 +110,16 @@ function Page() {
 // ------------------------------------------------------------------------------------------------------------ summary
 
 /** Say whether traffic reaches a working leader, in the words of `raftq status`. */
-function Traffic({ view }) {
-  const { state, headline, outage, cause } = view.traffic;
+function Traffic({ view, isLive }) {
+  const { headline, outage, cause } = view.traffic;
   const problems = view.routing_problems;
-  const tone = TONES[state] ?? "warn";
+  const tone = judgeTone(view);
   // Screen readers would otherwise announce the time every second.
   const time = outage && ` for ${outage.at_least ? "at least " : ""}${duration(outage.duration_s)}`;
-  return html`<section class=${`traffic ${state}`} aria-label="Traffic">
-    <h1 aria-live="polite">
-      <i class=${`dot ${tone}`}></i>${headline}<span aria-live="off">${time}</span>${cause && `: ${cause}`}
+  return html`<section class="traffic" aria-label="Traffic">
+    <h1 class=${tone === "bad" ? tone : ""} aria-live="polite">
+      <i class=${`dot ${tone}`}></i>${!isLive && "Last known: "}${headline}
+      <span aria-live="off">${time}</span>${cause && `: ${cause}`}
     </h1>
     ${problems.length > 0 &&
     html`<div class="notice bad routing" role="alert">
@@ -120,26 +129,34 @@ function Traffic({ view }) {
   </section>`;
 }
 
-function Summary({ view }) {
-  // After a restart of all agents, the last election has no previous leader, and the time without a leader is unknown.
-  const isOutdated = view.failovers.some((change) => change.term > view.last_failover?.term);
-  const last = isOutdated ? view.failovers.at(-1) : view.last_failover;
+/** Return the colour of the headline. A lost quorum needs an operator, whereas an election ends by itself. */
+function judgeTone({ traffic, tolerates, leader, cluster }) {
+  if (cluster && tolerates < 0) return "bad";
+  if (!leader && traffic.outage?.duration_s < ELECTION_S) return "warn";
+  return TONES[traffic.state] ?? "warn";
+}
+
+function Summary({ view, leaderships }) {
+  const { change, reason } = leaderships.at(-1) ?? {};
+  const hasChanged = leaderships.length > 1 || (change && change.reason !== "first");
+  const tenure = view.leader_for_s === null ? "" : `for ${duration(view.leader_for_s)}, `;
   return html`<section class="summary" aria-label="Summary">
     <div class="fact">
       <h2>Raft leader</h2>
       <strong class=${view.leader ? "" : "bad"}>${view.leader ?? "none"}</strong>
       <p>
         ${view.leader
-          ? `for ${duration(leaderships(view).at(-1)?.lasted ?? 0)}, in term ${view.term}`
-          : `for ${duration(view.leaderless_s)}`}
+          ? `${tenure}in term ${view.term}`
+          : `for ${view.leaderless_at_least === false ? "" : "at least "}${duration(view.leaderless_s)}`}
       </p>
     </div>
     <${Tolerance} view=${view} />
     <div class="fact">
-      <h2>${last ? "Last election took" : "Leader changes"}</h2>
-      <strong>${isOutdated ? "unknown" : last ? duration(last.duration_ms / 1000) : "none"}</strong>
-      <p>${last ? ago(view.at - last.at) : "in the recorded history"}</p>
-      ${last && html`<p class="cause">${reason(last, view)}</p>`}
+      <h2>${hasChanged ? "Last election took" : "Leader changes"}</h2>
+      <strong>${!hasChanged ? "none" : change.from ? duration(change.duration_ms / 1000) : "unknown"}</strong>
+      ${!hasChanged && html`<p>in the recorded history</p>`}
+      ${hasChanged && change.reason !== "unknown" &&
+      html`<p>${ago(view.at - change.at)}</p><p class="cause">${reason}</p>`}
     </div>
     ${view.label && html`<${LabelTruth} view=${view} />`}
     ${view.document_usage && html`<${DocumentSize} size=${view.document} usage=${view.document_usage} />`}
@@ -157,20 +174,22 @@ function DocumentSize({ size, usage }) {
 }
 
 function Tolerance({ view }) {
-  const { tolerates, voters, members } = view;
+  const { members } = view;
   const stalled = members.filter((member) => member.disk_stalled_s).map((member) => member.name);
   const disks = `stalled ${stalled.length > 1 ? "disks" : "disk"} on ${stalled.join(", ")}`;
-  const [tone, text, hint] =
-    tolerates < 0
-      ? ["bad", "no quorum", "too few voters are connected"]
-      : tolerates === 0
-        ? [voters > 1 ? "warn" : "", "0 failures", "the quorum needs every remaining voter"]
-        : ["", count(tolerates, "failure"), "without losing the quorum"];
+  const [tone, text, hint] = judgeTolerance(view);
   return html`<div class="fact">
     <h2>Failure tolerance</h2>
     <strong class=${tone}>${text}</strong>
     <p>${stalled.length > 0 ? disks : hint}</p>
   </div>`;
+}
+
+function judgeTolerance({ tolerates, voters, leader, asked }) {
+  if (tolerates < 0) return ["bad", "no quorum", `too few voters are connected to ${leader ?? asked}`];
+  if (!leader) return ["", "unknown", "until a leader is elected"]; // an open connection does not prove a vote
+  if (tolerates === 0) return [voters > 1 ? "warn" : "", "0 failures", "the quorum needs every remaining voter"];
+  return ["", count(tolerates, "failure"), "without losing the quorum"];
 }
 
 /** Show which pods have the leader label, and whether that matches the Raft leader. */
@@ -202,11 +221,12 @@ function judgeLabels(view) {
 // ------------------------------------------------------------------------------------------------------------ members
 
 function Member({ member, view }) {
-  const { name, role, term, lag, rtt_ms, node, http_address: address, label } = member;
+  const { name, term, lag, rtt_ms, node, http_address: address, label } = member;
+  const role = roleOf(member, view);
   const roundTrip = rtt_ms === null ? "–" : milliseconds(rtt_ms);
   const numbers =
     role === "leader"
-      ? { term, "leader for": duration(leaderships(view).at(-1)?.lasted ?? 0) }
+      ? { term, "leader for": view.leader_for_s === null ? "–" : duration(view.leader_for_s) }
       : { term: term ?? "–", "entries behind": lag ?? "–", "round trip": roundTrip };
   const absence = member.waiting_for && !member.problem ? "not voting" : "unreachable";
   const isFailing = role === "leader" && view.routing_problems.length > 0;
@@ -258,30 +278,33 @@ function warnings(member, view) {
 
 // --------------------------------------------------------------------------------------------------- history and data
 
-function Changes({ view }) {
+function Changes({ view, leaderships }) {
   const [all, setAll] = useState(false);
-  const changes = leaderships(view).toReversed();
+  const changes = leaderships.toReversed();
   const shown = all ? changes : changes.slice(0, CHANGES_SHOWN);
   return html`<section class="panel" aria-labelledby="changes">
     <h2 id="changes">Leader history</h2>
-    <table>
+    <table class="history">
       <thead>
         <tr><th>elected at</th><th class="wide">term</th><th>leader</th><th>leader for</th><th>election took</th>
-          <th class="wide">reason</th></tr>
+          <th class="reason">reason</th></tr>
       </thead>
       <tbody>
-        ${shown.map(
-          ({ change, lasted }) => html`<tr key=${change.term}>
-            <td title=${new Date(change.at * 1000).toISOString()}>${dayAndTime(change.at)}</td>
+        ${shown.map((lead) => {
+          const { change } = lead;
+          return html`<tr key=${change.term}>
+            <td title=${new Date(change.at * 1000).toISOString()}>
+              ${change.reason === "unknown" && "before "}${dayAndTime(change.at)}
+            </td>
             <td class="wide">${change.term}</td>
             <td class="long">
               ${change.from && html`<span class="muted wide">${change.from} →</span>`} ${change.to}
             </td>
-            <td>${isCut(change, view) ? "at least " : ""}${duration(lasted)}</td>
+            <td>${describeTenure(lead, view)}</td>
             <td>${change.from ? duration(change.duration_ms / 1000) : "–"}</td>
-            <td class="wide reason">${reason(change, view)}</td>
-          </tr>`,
-        )}
+            <td class="reason">${lead.reason}</td>
+          </tr>`;
+        })}
       </tbody>
     </table>
     ${changes.length > CHANGES_SHOWN &&
@@ -289,10 +312,12 @@ function Changes({ view }) {
   </section>`;
 }
 
-/** Return whether a past leadership may have begun before the recorded history, so its duration is a lower bound. */
-const isCut = (change, view) => change.from === null && change.term !== view.term;
-
-const reason = (change, view) => view.reasons[change.term];
+/** Say for how long a member has led. That is only a lower bound if nobody saw the leadership begin or end. */
+function describeTenure({ change, from, until, isOpenEnded }, view) {
+  if (isOpenEnded && until - from < 1) return "unknown";
+  const mayBeOlder = change.from === null && change.term !== view.term;
+  return `${isOpenEnded || mayBeOlder ? "at least " : ""}${duration(until - from)}`;
+}
 
 /** Collapsible panel that shows the replicated document. It sends no requests until the user opens it. */
 function DataPanel({ isLive, revision }) {
@@ -315,11 +340,6 @@ function Notices({ view, connection, silence, release }) {
       ${view && ` Last update: ${ago(silence)}.`}
       <button onClick=${() => wake()}>Retry now</button>
     </p>`}
-    ${state === "polling" &&
-    html`<p class="notice">
-      A proxy seems to be buffering the event stream, so this page polls every 2 seconds instead. For live
-      updates, turn off response buffering for <code>/ui/events</code> in the proxy.
-    </p>`}
     ${view && release !== describeRelease(view) &&
     html`<p class="notice">The agent's version has changed to ${describeRelease(view)}. Reload the page.</p>`}
     ${view?.document_usage?.is_nearly_full &&
@@ -336,8 +356,8 @@ function Notices({ view, connection, silence, release }) {
 }
 
 function Legend({ view, recording, range }) {
-  const hasOutage = recording.outages.some(({ until }) => until > view.at - range);
-  const latest = changesWithin(view, range).at(-1);
+  const hasOutage = withoutTraffic(recording, range).length > 0;
+  const latest = changesWithin(recording, range).at(-1);
   return html`<p class="legend" aria-hidden="true">
     <span><i class="leads"></i>leader</span>
     ${hasOutage && html`<span><i class="no-traffic"></i>leader, but not ready or not labelled</span>`}
@@ -345,6 +365,7 @@ function Legend({ view, recording, range }) {
     html`<span><i class="leads traffic-unknown"></i>leader, traffic unknown</span>`}
     <span><i class="follows"></i>follower</span>
     <span><i class="away"></i>unreachable</span>
+    ${recording.unknownUntil > view.at - range && html`<span><i class="unseen"></i>unknown</span>`}
     ${latest && html`<span>election took <b>${duration(latest.duration_ms / 1000)}</b></span>`}
   </p>`;
 }

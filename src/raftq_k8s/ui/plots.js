@@ -2,116 +2,10 @@
 
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./preact.js";
 import { clock, count, duration, milliseconds } from "./format.js";
+import { KEPT_S, MIN_OUTAGE_S } from "./recording.js";
 
-export const RANGES = [["1 min", 60], ["5 min", 300], ["30 min", 1800], ["3 h", 10800]];
-const KEPT_S = 10800;
+export const RANGES = [["1 min", 60], ["5 min", 300], ["30 min", 1800], ["3 h", KEPT_S]];
 const [[, SHORTEST_S], [, USUAL_S]] = RANGES;
-/** If two events are at least this many seconds apart, the bands show a gap between them. */
-const GAP_S = 10;
-/** Shorter outages are not drawn, as in `controllers/pods/outages.py`. */
-const MIN_OUTAGE_S = 1;
-
-// --------------------------------------------------------------------------------------------------------- recording
-
-/** The reachability and the latencies of the members, as recorded since the page was opened. */
-export class Recording {
-  /** Periods in which each member was reachable or not, as `{away, from, until}` in seconds since the epoch. */
-  presence = new Map();
-  /** Periods in which no Ready pod had the label, as `{from, until}`. The agents also report those before the page. */
-  outages = [];
-  /** The time before which `outages` may be incomplete, because the agent was not running yet. */
-  outagesKnownFrom = Infinity;
-  times = [];
-  /** Latencies in milliseconds by plot and member, one for each entry of `times`. `null` means no measurement. */
-  series = { rtt: new Map(), persist: new Map(), commit: new Map() };
-  /** Each member's latency counters (count and total time) from the previous event. */
-  #durations = new Map();
-
-  add(view) {
-    // Start again if time went backwards, which happens if the agent's clock is set back or another agent responds.
-    if (view.at < this.times.at(-1) - GAP_S) Object.assign(this, new Recording());
-    this.#addOutages(view);
-    for (const member of view.members) {
-      const periods = this.presence.get(member.name) ?? [];
-      this.presence.set(member.name, periods);
-      const last = periods.at(-1);
-      const continues = last && view.at - last.until < GAP_S;
-      const away = member.role === "away";
-      if (continues) last.until = view.at;
-      if (!continues || last.away !== away) periods.push({ away, from: view.at, until: view.at });
-      while (periods[0].until < view.at - KEPT_S) periods.shift();
-    }
-    if (view.at - (this.times.at(-1) ?? 0) < 0.5) return; // skip the extra event of a leader change
-    this.times.push(view.at);
-    for (const member of view.members) {
-      this.#measure("rtt", member.name, member.rtt_ms);
-      this.#measure("persist", member.name, this.#meanMs("persist", [member]));
-    }
-    this.#measure("commit", "all members", this.#meanMs("commit", view.members));
-    this.#durations = new Map(view.members.map((member) => [member.name, member.durations]));
-    for (const lines of Object.values(this.series))
-      for (const line of lines.values()) while (line.length < this.times.length) line.push(null);
-    if (this.times[0] < view.at - KEPT_S) {
-      this.times.shift();
-      for (const lines of Object.values(this.series)) for (const line of lines.values()) line.shift();
-    }
-  }
-
-  /** Merge the reported outages into the known ones, which the agent forgets if it restarts. */
-  #addOutages(view) {
-    this.outagesKnownFrom = Math.min(this.outagesKnownFrom, view.outages_known_from);
-    const lasted = view.traffic.outage?.duration_s ?? 0;
-    const current = lasted >= MIN_OUTAGE_S ? [{ from: view.at - lasted, until: view.at }] : [];
-    const periods = [...this.outages, ...view.outages, ...current].sort((a, b) => a.from - b.from);
-    this.outages = [];
-    for (const { from, until } of periods.filter(({ until }) => until > view.at - KEPT_S)) {
-      const last = this.outages.at(-1);
-      if (last && from <= last.until) last.until = Math.max(last.until, until);
-      else this.outages.push({ from, until });
-    }
-  }
-
-  /** Return the lines of a plot by member, without those that have had no value since `start`. */
-  lines(plot, start) {
-    const first = this.times.findIndex((time) => time >= start);
-    const hasValue = ([, values]) => values.some((value, index) => index >= first && value !== null);
-    return new Map([...this.series[plot]].filter(hasValue));
-  }
-
-  /** Return the mean latency since the previous event in milliseconds, or `null` if nothing was measured. */
-  #meanMs(kind, members) {
-    let [measured, seconds] = [0, 0];
-    for (const { name, durations } of members) {
-      const [now, before] = [durations, this.#durations.get(name)].map((told) => told?.[kind]);
-      if (!before || !(now?.count > before.count)) continue; // a restart resets the counters
-      measured += now.count - before.count;
-      seconds += now.total_s - before.total_s;
-    }
-    return measured ? (seconds / measured) * 1000 : null;
-  }
-
-  #measure(plot, name, value) {
-    const lines = this.series[plot];
-    if (!lines.has(name)) lines.set(name, Array(this.times.length - 1).fill(null));
-    lines.get(name).push(value);
-  }
-}
-
-/**
- * Return the period of each leadership, oldest first. `from` and `until` are seconds since the epoch, and `lasted` is
- * their difference. The periods come from the agents' history, so they include the time before the page was opened.
- */
-export function leaderships(view) {
-  return view.failovers.map((change, index) => {
-    const next = view.failovers[index + 1];
-    const leads = change.to === view.leader && change.term === view.term;
-    const end = next
-      ? next.at - (next.from === null ? 0 : next.duration_ms / 1000)
-      : view.at - (leads ? 0 : view.leaderless_s);
-    const until = Math.max(change.at, end);
-    return { change, from: change.at, until, lasted: until - change.at };
-  });
-}
 
 /** Return the default time range in seconds. It is shorter for a new cluster, whose charts would be nearly empty. */
 export function usualRange(view) {
@@ -120,8 +14,8 @@ export function usualRange(view) {
 }
 
 /** Return the leader changes of the last `range` seconds, without the election of the first known leader. */
-export const changesWithin = (view, range) =>
-  view.failovers.filter((change) => change.at > view.at - range && change.from !== null);
+export const changesWithin = ({ leaderships, at }, range) =>
+  leaderships.map(({ change }) => change).filter((change) => change.at > at - range && change.from !== null);
 
 // -------------------------------------------------------------------------------------------------------------- bands
 
@@ -132,20 +26,20 @@ const STEPS_S = [10, 15, 30, 60, 120, 300, 600, 1800, 3600];
 
 /**
  * Draw one band per member: a bar while it is the leader, a line as a follower, and hatching while unreachable. The bar
- * is hollow while no Ready pod has the leader label, and pale where that is unknown.
+ * is hollow while no Ready pod has the leader label, and pale where that is unknown. An unknown role is dotted.
  */
 export function Bands({ view, recording, range }) {
   const [box, width] = useWidth();
   const start = view.at - range;
-  const leads = leaderships(view).filter(({ until }) => until > start);
+  const leads = recording.leaderships.filter(({ until }) => until > start);
   const members = view.members.map((member) => member.name);
   // A member that was removed keeps its band while its leadership is within the time range.
   const names = [...new Set([...members, ...leads.map(({ change }) => change.to)])];
   const height = TOP + names.length * ROW + 24;
   const x = (time) => Math.max(0, Math.min(width, ((time - start) / range) * width));
   const middle = (name) => TOP + names.indexOf(name) * ROW + ROW / 2;
-  const changes = changesWithin(view, range);
-  const unreached = leads.flatMap((lead) => overlaps(lead, recording.outages)).filter(({ until }) => until > start);
+  const changes = changesWithin(recording, range);
+  const unreached = withoutTraffic(recording, range);
   const isInOutage = (time) => recording.outages.some(({ from, until }) => from <= time && time <= until);
 
   return html`<div class="bands">
@@ -220,11 +114,14 @@ function overlaps({ change, from, until }, outages) {
     .filter((part) => part.from < part.until);
 }
 
+/** Return the parts of the leaderships in the last `range` seconds in which no Ready pod had the label. */
+export const withoutTraffic = ({ leaderships, outages, at }, range) =>
+  leaderships.flatMap((lead) => overlaps(lead, outages)).filter(({ until }) => until > at - range);
+
 /** Return the parts of the leaderships in the last `range` seconds of which it is unknown whether they had traffic. */
 export function unobserved(view, recording, range) {
-  const until = Math.min(recording.outagesKnownFrom, recording.outages[0]?.from ?? Infinity);
-  const unknown = [{ from: -Infinity, until }, ...view.outages_unknown];
-  const parts = leaderships(view).flatMap((lead) => overlaps(lead, unknown));
+  const unknown = [...recording.unwatched, ...view.outages_unknown];
+  const parts = recording.leaderships.flatMap((lead) => overlaps(lead, unknown));
   return parts.filter((part) => part.until - Math.max(part.from, view.at - range) >= MIN_OUTAGE_S);
 }
 
@@ -259,9 +156,10 @@ function spaced(changes, x, distance) {
 
 /**
  * Draw one line chart. `lines` maps each member to its values at `times`. The legend shows the latest values, or the
- * values under the pointer. Each member has the same colour in all charts.
+ * values under the pointer. If `isSporadic`, the latest value stays there for some seconds. Each member has the same
+ * colour in all charts.
  */
-export function Lines({ title, lines, times, view, range }) {
+export function Lines({ title, lines, times, view, range, isSporadic }) {
   const [box, width] = useWidth();
   const chart = useRef(null);
   const shown = useRef(null);
@@ -299,12 +197,12 @@ export function Lines({ title, lines, times, view, range }) {
     chart.current.setData([times, ...lines.values()]);
   });
 
-  const told = (values) => (pointed === null ? values.slice(-5).findLast((value) => value !== null) : values[pointed]);
+  const latest = (values) => values.slice(isSporadic ? -5 : -1).findLast((value) => value !== null);
   return html`<section class="panel lines">
     <h3>${title}</h3>
     <p class="legend">
       ${[...lines].map(([name, values], index) => {
-        const value = told(values);
+        const value = pointed === null ? latest(values) : values[pointed];
         return html`<span key=${name}>
           <i class=${colors[index]}></i>${name} <b>${value == null ? "–" : milliseconds(value)}</b>
         </span>`;

@@ -2,7 +2,7 @@
 
 import { html, useEffect, useState } from "./preact.js";
 import { ago } from "./format.js";
-import { get } from "./stream.js";
+import { get, TIMEOUT_MS } from "./stream.js";
 
 const REFRESH_MS = 2000;
 const ROWS_SHOWN = 8;
@@ -17,7 +17,8 @@ export function Workloads() {
     let timer;
     const read = async () => {
       try {
-        const next = await (await get("ui/workloads", abort.signal)).json();
+        const signal = AbortSignal.any([abort.signal, AbortSignal.timeout(TIMEOUT_MS)]);
+        const next = await (await get("ui/workloads", signal)).json();
         // Only the leader can list the singletons. If it is unavailable, keep showing the previous list.
         setFound((last) => (next.problem && last ? { ...next, elections: last.elections } : next));
       } catch {

@@ -52,8 +52,9 @@ async def test_no_browser_keeps_files_of_another_release(http: ClientSession, pa
     assert (await http.get(path)).headers["Cache-Control"] == "no-store"
 
 
-async def test_address_without_a_path_leads_to_the_page(http: ClientSession) -> None:
-    assert (await http.get("/")).url.path == "/ui"
+@pytest.mark.parametrize("path", ["/", "/ui/"])
+async def test_similar_addresses_lead_to_the_page(http: ClientSession, path: str) -> None:
+    assert (await http.get(path)).url.path == "/ui"
 
 
 async def test_page_can_be_turned_off(raftq: FakeRaftq) -> None:
@@ -97,6 +98,27 @@ async def test_stream_for_polling_ends_after_an_event(http: ClientSession) -> No
         assert (await response.text()).count("event: cluster") == 1
 
 
+async def test_polls_share_a_view_and_keep_their_connection(
+    http: ClientSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def poll() -> bytes:
+        async with asyncio.timeout(20), http.get("/ui/events?once=1") as response:
+            assert response.headers.get("Connection") != "close"
+            return await response.read()
+
+    monkeypatch.setattr(ui, "MIN_REFRESH_S", 3600.0)
+    monkeypatch.setattr(ui, "OUTDATED_S", 3600.0)
+    assert await poll() == await poll()
+
+
+async def test_poll_does_not_get_an_outdated_view(http: ClientSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ui, "OUTDATED_S", 0.0)
+    monkeypatch.setattr(ui, "REFRESH_S", 0.2)
+    async with asyncio.timeout(20):
+        first, second = [await next_view(await http.get("/ui/events?once=1")) for _ in range(2)]
+    assert first.at < second.at
+
+
 async def test_event_has_the_verdict_and_the_earlier_outages(http: ClientSession) -> None:
     async with asyncio.timeout(20), http.get("/ui/events?once=1") as response:
         event = msgspec.json.decode((await response.text()).partition("data: ")[2])
@@ -116,6 +138,7 @@ async def test_no_member_is_asked_after_the_last_page_was_closed(
         closed.set()
 
     monkeypatch.setattr(ui.Collector, "__aexit__", noticed)
+    monkeypatch.setattr(ui, "LINGER_S", 0.2)
     async with http.get("/ui/events") as response:
         await next_view(response)
         assert not closed.is_set()
@@ -123,8 +146,8 @@ async def test_no_member_is_asked_after_the_last_page_was_closed(
         await closed.wait()
 
 
-async def test_too_many_pages_are_refused(raftq: FakeRaftq) -> None:
-    api = HttpApi(raftq, "127.0.0.1", 0, limits=HttpLimits(connections=16))  # for two pages
+async def test_too_many_streams_are_refused(raftq: FakeRaftq) -> None:
+    api = HttpApi(raftq, "127.0.0.1", 0, limits=HttpLimits(connections=16))  # for two streams
     await api.start()
     url = f"http://127.0.0.1:{api.port}/ui/events"
     async with ClientSession() as http, http.get(url), http.get(url), http.get(url) as third:
