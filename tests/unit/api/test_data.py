@@ -13,6 +13,7 @@ from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded, TooLarge, VolumeFull
 from raftq_k8s.state.commands import DeleteKey, PutKey, ReplaceDocument
 from raftq_k8s.state.cow_map import CowMap
+from raftq_k8s.state.listings import Listing
 from tests.support.api.fake_raftq import OTHER, FakeRaftq, problem
 from tests.support.waiting import until
 
@@ -243,6 +244,24 @@ async def test_invalid_limit_is_refused(http: ClientSession, limit: str) -> None
         await problem(response, 400)
 
 
+@pytest.mark.parametrize(
+    ("query", "names"), [("order=name&after=a/1&limit=2", ["a/10", "a/2"]), ("order=-name&after=a/15", ["a/10", "a/1"])]
+)
+async def test_listing_by_name_repeats_its_order(http: ClientSession, raftq: FakeRaftq, query, names) -> None:
+    raftq.apply(ReplaceDocument(b'{"a/2":1,"a/3":1,"a/10":1,"a/1":1,"a":1}'))
+    async with http.get(f"/v1/data?prefix=a/&{query}") as response:
+        listing = await response.json()
+    assert (f"order={listing['order']}&" in query, list(listing["keys"])) == (True, names)
+    async with http.get("/v1/data?prefix=a/") as response:
+        assert list(await response.json()) == ["revision", "keys"]
+
+
+@pytest.mark.parametrize("query", ["prefix=a&after=b", "prefix=a&order=", "prefix=&order=age", "order=name", "after=a"])
+async def test_page_that_cannot_be_served_is_refused(http: ClientSession, query: str) -> None:
+    async with http.get(f"/v1/data?{query}") as response:
+        await problem(response, 400)
+
+
 def test_search_stops_at_the_limit() -> None:
     keys = CowMap()
     for number in range(20_000):
@@ -254,9 +273,9 @@ def test_chunks_are_small() -> None:
     keys = CowMap()
     for number in range(600):
         keys.swap(f"{number}", b"1" * 40_000, number)
-    for chunks in keys_with_revisions(keys.freeze(), "5", 600), whole_document(keys.freeze()):
+    for chunks in keys_with_revisions(keys.freeze(), Listing("5"), 600), whole_document(keys.freeze()):
         assert max(map(len, chunks)) < CHUNK_BYTES + 50_000
-    assert b"" in list(keys_with_revisions(keys.freeze(), "x", 1))
+    assert b"" in list(keys_with_revisions(keys.freeze(), Listing("x"), 1))
 
 
 async def test_no_listing_of_a_small_document_counts_as_a_large_read(
@@ -275,8 +294,8 @@ async def test_waiting_listing_is_refused_if_its_client_has_left(
     searched = []
     may_end = asyncio.Event()
 
-    def search(keys, prefix, revision, limit):
-        searched.append(prefix)
+    def search(keys, listing, revision):
+        searched.append(listing.prefix)
         while not may_end.is_set():
             yield b""
 
