@@ -299,10 +299,12 @@ def test_unit_test_of_the_guide_passes(queue_of_the_guide):
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.xdist_group("documented-commands")
 @pytest.mark.slow
-async def test_status_page_of_the_guide_lists_the_values(cluster, queue_of_the_guide):
+async def test_pages_of_the_guide_have_every_invoice(cluster, queue_of_the_guide):
     client = queue_of_the_guide["raftq"] = Client((await cluster.leader()).url)
-    await State(client).run(queue_of_the_guide["submit"], "a", "first")
-    assert await queue_of_the_guide["pending_jobs"]() == {"pending/a": "first"}
+    await client.patch({f"invoice/{name}/{number:06}": number for number in range(70) for name in ("ann", "anna")})
+    first, after = await queue_of_the_guide["invoices"]("ann")
+    assert first == list(range(69, 19, -1))
+    assert await queue_of_the_guide["invoices"]("ann", after) == (list(range(19, -1, -1)), None)
 
 
 async def test_loop_of_the_guide_outlives_errors_and_requeues_more_jobs_than_fit_a_call(queue_of_the_guide, caplog):

@@ -35,6 +35,7 @@ from raftq_k8s.client.sessions import Condition, Delete, ExpectedRevision, Patch
 from raftq_k8s.client.state import State
 from raftq_k8s.client.state_data import StateData
 from raftq_k8s.models.node import Failover
+from raftq_k8s.state.listings import Order
 
 __all__ = [
     "AgentStatus",
@@ -57,6 +58,7 @@ __all__ = [
     "MemberInfo",
     "NotAnObject",
     "NotLeaderInTerm",
+    "Order",
     "Patch",
     "PreconditionFailed",
     "Presence",

@@ -4,7 +4,7 @@ import asyncio
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
-from itertools import count, islice
+from itertools import chain, count
 from typing import Any
 
 from raftq_k8s.client import errors
@@ -16,6 +16,7 @@ from raftq_k8s.state.document import Document
 from raftq_k8s.state.json_text import encode_value, validate_document
 from raftq_k8s.state.key_limit import MAX_KEY_BYTES, find_new_long_key
 from raftq_k8s.state.listed_prefixes import Prefixes, decide_listings
+from raftq_k8s.state.listings import Listing
 from raftq_k8s.util.agent_address import PROBLEM_PREFIX
 
 _BODY_LIMIT_BYTES = 1 << 20
@@ -43,11 +44,14 @@ class MemoryStore:
             found = self._document.get(key)
         return None if found is None else Value(*found)
 
-    async def keys(self, prefix: str, limit: int) -> KeyValues:
+    async def keys(self, listing: Listing) -> KeyValues:
         await asyncio.sleep(0)
         with self._lock:
-            matching = ((key, Value(*found)) for key, found in self._document.items() if key.startswith(prefix))
-            return KeyValues(self._document.revision, dict(islice(matching, limit)))
+            revision = self._document.revision
+            keys = self._document.snapshot().keys
+        assert keys is not None
+        found = chain.from_iterable(listing.search(keys))
+        return KeyValues(revision, {key: Value(text, changed) for key, text, changed in found})
 
     async def transact(self, operations: Sequence[Put | Delete], conditions: Sequence[Condition], term: int) -> None:
         await asyncio.sleep(0)

@@ -9,6 +9,8 @@ from contextlib import AbstractAsyncContextManager, contextmanager
 from typing import Protocol
 from urllib.parse import urlsplit
 
+import msgspec
+
 from raftq_k8s.client import errors
 from raftq_k8s.client.client import Client
 from raftq_k8s.client.http import HttpRequest
@@ -16,6 +18,7 @@ from raftq_k8s.client.models import KeyValues, LeaderInfo, Value, decode
 from raftq_k8s.client.retries import waits_for_server
 from raftq_k8s.client.running_call import running_call
 from raftq_k8s.client.sessions import Condition, Delete, Put
+from raftq_k8s.state.listings import Listing
 from raftq_k8s.util.agent_address import PROBLEM_PREFIX
 from raftq_k8s.util.host_port import is_loopback
 
@@ -36,7 +39,7 @@ class Store(Protocol):
 
     async def get(self, key: str) -> Value | None: ...
 
-    async def keys(self, prefix: str, limit: int) -> KeyValues: ...
+    async def keys(self, listing: Listing) -> KeyValues: ...
 
     async def transact(
         self, operations: Sequence[Put | Delete], conditions: Sequence[Condition], term: int
@@ -88,9 +91,9 @@ class AgentStore:
         with self._requesting():
             return await self._client.get(key, consistency="local")
 
-    async def keys(self, prefix: str, limit: int) -> KeyValues:
+    async def keys(self, listing: Listing) -> KeyValues:
         with self._requesting():
-            return await self._client.keys(prefix, limit=limit, consistency="local")
+            return await self._client.keys(**msgspec.structs.asdict(listing), consistency="local")
 
     async def transact(self, operations: Sequence[Put | Delete], conditions: Sequence[Condition], term: int) -> None:
         try:

@@ -16,6 +16,7 @@ async def with_a_type(data: StateData) -> None:
     assert_type(await data.get("a", None, type=Job), Job | None)
     assert_type(await data.get("a", Job(""), type=Job), Job)
     assert_type(await data.keys("a", limit=1, type=Job), dict[str, Job])
+    assert_type(await data.keys("a", order="-name", after="ab", type=Job), dict[str, Job])
 
 
 async def with_an_empty_default(data: StateData) -> None:

@@ -211,6 +211,18 @@ async def test_calls_that_poll_an_empty_queue_share_one_listing(monkeypatch):
     assert state._store.keys.call_count == 1
 
 
+async def test_calls_that_number_keys_share_one_page_and_see_each_other(monkeypatch):
+    async def append(data):
+        [last] = (await data.keys("job/", order="-name", limit=1)).values()
+        data.put(f"job/{last + 1}", last + 1)
+        return last + 1
+
+    monkeypatch.setattr("raftq_k8s.client.state._MAX_COLLECTING_S", timeouts.CONDITION_S)
+    state = state_with(jobs(3))
+    assert await asyncio.gather(*(state.run(append) for _ in range(3))) == [3, 4, 5]
+    assert state._store.keys.call_count == 1
+
+
 async def test_change_of_a_listed_value_needs_a_put():
     async def function(data):
         (await data.keys())["cart"].append(1)

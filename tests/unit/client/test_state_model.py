@@ -8,8 +8,17 @@ import pytest
 
 from raftq_k8s.client import Delete, Put, State
 from raftq_k8s.client.state_memory import MemoryStore
+from raftq_k8s.state.listings import Listing
 from tests.support import timeouts
-from tests.support.random_calls import Refused, on_data, on_dict, random_key, random_steps
+from tests.support.random_calls import Refused, on_data, on_dict, random_key, random_steps, unprotect_full_pages
+
+SEEDS = 15
+
+
+@pytest.fixture(autouse=True)
+def _without_pauses(monkeypatch):
+    monkeypatch.setattr("raftq_k8s.client.state._MAX_CONFLICT_PAUSE_S", 0)
+    monkeypatch.setattr("raftq_k8s.client.state._MAX_COLLECTING_S", timeouts.CONDITION_S)
 
 
 class RivalledStore(MemoryStore):
@@ -37,9 +46,9 @@ class RivalledStore(MemoryStore):
         await self.interfere()
         return await super().get(key)
 
-    async def keys(self, prefix, limit):
+    async def keys(self, listing):
         await self.interfere()
-        return await super().keys(prefix, None if self.ignores_limit else limit)
+        return await super().keys(listing.with_limit(None) if self.ignores_limit else listing)
 
     async def transact(self, operations, conditions, term):
         await self.interfere()
@@ -48,12 +57,16 @@ class RivalledStore(MemoryStore):
 
 @pytest.mark.parametrize("rivalry", [0, 0.3])
 @pytest.mark.parametrize("concurrent_calls", [1, 6], ids=["unshared", "shared"])
-@pytest.mark.parametrize("seeds", [15, pytest.param(1000, marks=[pytest.mark.long, pytest.mark.timeout(900)])])
-async def test_random_calls_match_a_dict_in_results_and_order(monkeypatch, seeds, concurrent_calls, rivalry):
-    monkeypatch.setattr("raftq_k8s.client.state._MAX_CONFLICT_PAUSE_S", 0)
-    monkeypatch.setattr("raftq_k8s.client.state._MAX_COLLECTING_S", timeouts.CONDITION_S)
+@pytest.mark.parametrize("seeds", [SEEDS, pytest.param(1000, marks=[pytest.mark.long, pytest.mark.timeout(900)])])
+async def test_random_calls_match_a_dict_in_results_and_order(seeds, concurrent_calls, rivalry):
     for seed in range(seeds):
         await check_calls(seed, concurrent_calls, rivalry)
+
+
+async def test_calls_are_wrong_if_a_full_page_leaves_its_prefix_unprotected(monkeypatch):
+    unprotect_full_pages(monkeypatch)
+    with pytest.raises(AssertionError, match="seed"):
+        await test_random_calls_match_a_dict_in_results_and_order(SEEDS, 1, 0.3)
 
 
 async def check_calls(seed, concurrent_calls, rivalry):
@@ -71,5 +84,5 @@ async def check_calls(seed, concurrent_calls, rivalry):
 
     for _ in range(60 // concurrent_calls):
         await asyncio.gather(*(call(random_steps(rng)) for _ in range(concurrent_calls)))
-        stored = await MemoryStore.keys(store, "", None)
+        stored = await MemoryStore.keys(store, Listing())
         assert [(key, found.value) for key, found in stored.keys.items()] == list(store.model.items()), f"seed {seed}"

@@ -26,7 +26,7 @@ from raftq_k8s.state.document import ChangeHistory
 from raftq_k8s.state.listed_prefixes import decide_listings
 from tests.support import timeouts
 from tests.support.raft.driver_cluster import DriverCluster
-from tests.support.random_calls import Refused, on_data, on_dict, random_key, random_steps
+from tests.support.random_calls import Refused, on_data, on_dict, random_key, random_steps, unprotect_full_pages
 
 
 class ListingCluster(DriverCluster):
@@ -204,5 +204,11 @@ def decide_each_alone(document, unapplied, batch):
 )
 async def test_history_is_wrong_if_the_leader_ignores_a_source(monkeypatch, mutation):
     monkeypatch.setattr(*mutation)
+    with pytest.raises(WrongHistory):
+        await check_histories(monkeypatch, SEEDS)
+
+
+async def test_history_is_wrong_if_a_full_page_leaves_its_prefix_unprotected(monkeypatch):
+    unprotect_full_pages(monkeypatch)
     with pytest.raises(WrongHistory):
         await check_histories(monkeypatch, SEEDS)

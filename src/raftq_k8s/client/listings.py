@@ -1,0 +1,58 @@
+"""The request for a listing, and its response, which is decoded in pieces to save memory."""
+
+import re
+from collections.abc import Iterator
+
+import msgspec
+
+from raftq_k8s.client.errors import InvalidResponse, Unavailable
+from raftq_k8s.client.http import DATA_PATH, HttpRequest, HttpResponse
+from raftq_k8s.client.models import decode
+from raftq_k8s.state.listings import Listing
+
+_PIECE_BYTES = 64 << 10
+_BETWEEN_KEYS = re.compile(rb'\}(,)"(?:[^"\\]|\\.)*+":\{"revision":')
+"""Finds the comma between two keys, and rarely one inside a value."""
+
+
+class ListedValue(msgspec.Struct, gc=False):
+    revision: int
+    value: msgspec.Raw
+
+
+class ListingResponse(msgspec.Struct):
+    revision: int
+    keys: msgspec.Raw
+    order: str | None = None
+
+    def items(self) -> Iterator[tuple[str, ListedValue]]:
+        """Yield the keys in order. Raises `InvalidResponse`."""
+        rest = memoryview(self.keys)[1:-1]
+        piece_bytes = _PIECE_BYTES
+        while rest:
+            comma = _BETWEEN_KEYS.search(rest, piece_bytes)
+            end = comma.start(1) if comma else len(rest)
+            try:
+                piece = decode(b"".join((b"{", rest[:end], b"}")), dict[str, ListedValue])
+            except InvalidResponse:
+                if comma is None:
+                    raise
+                piece_bytes *= 2  # the comma is inside a value, so the brackets do not match
+            else:
+                yield from piece.items()
+                rest = rest[end + 1 :]
+                piece_bytes = _PIECE_BYTES
+
+
+def request_for(listing: Listing, consistency: str) -> HttpRequest:
+    limit = None if listing.limit is None else f"{listing.limit:d}"
+    query = msgspec.structs.asdict(listing) | {"limit": limit, "consistency": consistency}
+    return HttpRequest("GET", DATA_PATH, {name: value for name, value in query.items() if value is not None})
+
+
+def decode_listing(response: HttpResponse, listing: Listing) -> ListingResponse:
+    """Decode a response. Raises `InvalidResponse`, or `Unavailable` if the agent has ignored the listing's order."""
+    found = decode(response.body, ListingResponse)
+    if listing.order not in (None, found.order):
+        raise Unavailable(f"{response.server} cannot list keys by name until its agent is upgraded to 0.15.0 or later")
+    return found

@@ -1,0 +1,50 @@
+"""Decoding a listing in pieces gives the same keys as decoding it at once."""
+
+import json
+import random
+
+import pytest
+
+from raftq_k8s.client import InvalidResponse, Unavailable, listings
+from raftq_k8s.client.http import HttpResponse
+from raftq_k8s.state.listings import Listing
+
+LISTING_AS_VALUE = {"a": {"revision": 1, "value": 2}, "b": {"revision": 3, "value": 4}}
+MISLEADING = ['},"x":{"revision":', "a},", "\\", '"', "é", ""]
+
+
+def decoded(body, **fields):
+    found = listings.decode_listing(HttpResponse("http://a-0", 200, {}, body), Listing(**fields))
+    return [(key, {"revision": at.revision, "value": json.loads(bytes(at.value))}) for key, at in found.items()]
+
+
+@pytest.mark.parametrize("piece_bytes", [1, 40, 300])
+def test_no_key_or_value_is_cut(monkeypatch, piece_bytes):
+    monkeypatch.setattr(listings, "_PIECE_BYTES", piece_bytes)
+    rng = random.Random(piece_bytes)
+    values = [*MISLEADING, 1, {}, LISTING_AS_VALUE, [LISTING_AS_VALUE] * 9]
+    for count in range(40):
+        keys = {f"{n}{rng.choice(MISLEADING)}": {"revision": n, "value": rng.choice(values)} for n in range(count)}
+        assert decoded(json.dumps({"revision": 9, "keys": keys}, separators=(",", ":")).encode()) == list(keys.items())
+
+
+def test_large_listing_is_never_decoded_at_once(monkeypatch):
+    keys = {f"a/{number}": {"revision": number, "value": {"a": {}, "b": 1}} for number in range(10_000)}
+    body = json.dumps({"revision": 9, "keys": keys}, separators=(",", ":")).encode()
+    found = listings.decode_listing(HttpResponse("http://a-0", 200, {}, body), Listing())
+    sizes = []
+    decode = listings.decode
+    monkeypatch.setattr(listings, "decode", lambda text, kind: sizes.append(len(text)) or decode(text, kind))
+    assert [key for key, _ in found.items()] == list(keys)
+    assert max(sizes) < len(body) / 5
+
+
+@pytest.mark.parametrize("keys", [b"null", b"[1]", b'{"a":1}', b'{"a":{"revision":1}}'])
+def test_response_that_is_no_listing_is_refused(keys):
+    with pytest.raises(InvalidResponse):
+        decoded(b'{"revision":1,"keys":%b}' % keys)
+
+
+def test_ignored_order_is_a_temporary_error():
+    with pytest.raises(Unavailable, match="upgrade"):
+        decoded(b'{"revision":1,"keys":{}}', order="name")
