@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,7 +13,7 @@ import pytest_asyncio
 from aiohttp import ClientSession
 
 from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent
-from raftq_k8s.client import Client, RequestRejected, State, StateData
+from raftq_k8s.client import Client, RequestRejected, State, StateData, Unavailable
 from tests.support.agents.agent_process import run_python, running_command
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.prerequisites import HISTORY
@@ -152,6 +153,20 @@ async def test_listing_keeps_its_limit(pair: Pair) -> None:
     await client.patch({"job/b": 1, "job/a": 2, "job/c": 3})
     assert list((await client.keys("job/", limit=2)).keys) == ["job/b", "job/a"]
     assert await State(client).run(StateData.keys, "job/", limit=2) == {"job/b": 1, "job/a": 2}
+
+
+async def test_agent_never_gives_a_wrong_page(pair: Pair) -> None:
+    client = Client(pair.agent.url)
+    await client.replace({"job/b": 1, "job/a": 2, "job/c": 3})
+    if pair.program is None:  # the agent is that of the release
+        for call in client.keys, partial(State(client).run, StateData.keys):
+            with pytest.raises(Unavailable, match="upgrade"):
+                await call("job/", order="name", after="job/a")
+    else:
+        assert list((await client.keys("job/", order="name", after="job/a")).keys) == ["job/b", "job/c"]
+    command = "data", "get", "--prefix", "job/", "--server", pair.agent.url
+    table = await output_of(pair.program, "-m", "raftq_k8s.cli.main", *command)
+    assert [line.split()[0] for line in table.splitlines()] == ["job/a", "job/b", "job/c"]
 
 
 async def test_patch_that_is_no_object_erases_nothing(pair: Pair) -> None:

@@ -15,8 +15,10 @@ import typer
 
 from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
-from raftq_k8s.client import Change, Client, Consistency, ExpectedRevision, Presence, Value
+from raftq_k8s.client import Change, Client, Consistency, ExpectedRevision, Order, Presence
 from raftq_k8s.client.http import key_path
+from raftq_k8s.client.listings import decode_listing, request_for
+from raftq_k8s.state.listings import Listing
 from raftq_k8s.state.write_text import check_patch, check_transaction
 from raftq_k8s.util.text_input import decode_text, to_utf8
 
@@ -70,6 +72,7 @@ class _ValueCommand(typer.core.TyperCommand):
 @data.command(
     epilog="One key:         [bold]raftq data get colour[/]\n\n"
     "Keys by prefix:  [bold]raftq data get --prefix locks/[/]\n\n"
+    "The last ten:    [bold]raftq data get --prefix invoice/ --order -name --limit 10[/]\n\n"
     "Whole document:  [bold]raftq data get[/]"
 )
 @client_command(limits_downloads=False)
@@ -82,7 +85,18 @@ async def get(
     ] = None,
     prefix: Annotated[
         str | None,
-        typer.Option(metavar="TEXT", help="Print all keys with this prefix, with their revisions and values."),
+        typer.Option(metavar="TEXT", help="Print the keys with this prefix, with their revisions and values."),
+    ] = None,
+    order: Annotated[
+        Order | None, typer.Option(metavar="name|-name", help="List the keys by name, or in the reverse order.")
+    ] = None,
+    after: Annotated[
+        str | None,
+        typer.Option(metavar="KEY", help="Start after this key, such as the last of the previous page. Needs --order."),
+    ] = None,
+    limit: Annotated[
+        int | None,
+        typer.Option(min=0, metavar="N", help="List only the first N keys. Without --order, these are the oldest."),
     ] = None,
     text: Annotated[bool, typer.Option("--text", help="Print a string value without quotes.")] = False,
     consistency: ReadConsistency = "linearizable",
@@ -94,8 +108,14 @@ async def get(
     if key is not None and prefix is not None:
         raise typer.BadParameter("specify either KEY or --prefix, not both", param_hint="'--prefix'")
     if prefix is not None:
-        await _print_keys(client, prefix, consistency, as_json)
+        try:
+            listing = Listing(prefix, limit, order, after)
+        except ValueError as error:
+            raise typer.BadParameter(str(error)) from None
+        await _print_keys(client, listing, consistency, as_json)
         return 0
+    if (order, after, limit) != (None, None, None):
+        raise typer.BadParameter("--order, --after and --limit need --prefix; to list all keys, use --prefix ''")
     if key is None:
         found = await client.document(consistency=consistency)
     elif (value := await client.get(key, consistency=consistency)) is not None:
@@ -103,7 +123,8 @@ async def get(
     else:
         return fail(f"no such key: {_printable(key)}", Exit.FAILURE)
     if as_json:
-        _print(msgspec.json.encode(({} if key is None else {"key": key}) | _fields(found)))
+        fields = {"revision": found.revision, "value": msgspec.Raw(found.text)}
+        _print(msgspec.json.encode(fields if key is None else {"key": key} | fields))
     elif text and found.text.startswith(b'"'):
         _print(found.value.encode("utf-8", "surrogatepass"))
     else:
@@ -111,15 +132,20 @@ async def get(
     return 0
 
 
-async def _print_keys(client: Client, prefix: str, consistency: Consistency, as_json: bool) -> None:
-    found = await client.keys(prefix, consistency=consistency)
+async def _print_keys(client: Client, listing: Listing, consistency: Consistency, as_json: bool) -> None:
+    # A whole table is sorted by name. The agent needs far less memory for that, but may be too old for it.
+    is_whole_table = not as_json and listing == Listing(listing.prefix)
+    requested = Listing(listing.prefix, order="name") if is_whole_table else listing
+    response = await client.send(request_for(requested, consistency))
+    found = decode_listing(response, listing)
     if as_json:
-        keys = {key: _fields(value) for key, value in found.keys.items()}
-        _print(msgspec.json.encode({"revision": found.revision, "keys": keys}))
+        sys.stdout.buffer.writelines([response.body, b"\n"])
         return
-    width = max(map(len, map(_printable, found.keys)), default=0)
-    for key, value in sorted(found.keys.items()):
-        _print(f"{_printable(key):<{width}}  {value.revision:>9}  ".encode() + _one_line(value.text))
+    width = max((len(_printable(key)) for key, _ in found.items()), default=0)
+    sys.stdout.buffer.writelines(
+        f"{_printable(key):<{width}}  {at.revision:>9}  ".encode() + _one_line(bytes(at.value)) + b"\n"
+        for key, at in (sorted(found.items()) if found.order != requested.order else found.items())
+    )
 
 
 @data.command(
@@ -295,10 +321,6 @@ def _change_line(revision: int, change: Change, as_json: bool) -> bytes:
     key = "(the whole document)" if change.key is None else _printable(change.key)
     value = b"deleted" if change.text is None else b"= " + _one_line(change.text)
     return f"{revision:>9}  {key} ".encode() + value
-
-
-def _fields(value: Value) -> dict[str, Any]:
-    return {"revision": value.revision, "value": msgspec.Raw(value.text)}
 
 
 def _printable(key: str) -> str:

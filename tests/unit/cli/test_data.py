@@ -95,8 +95,36 @@ def test_control_characters_in_keys_are_escaped(raftq):
     assert "\x1b" not in raftq("data", "get", "locks/\x1b[32m")[2]
 
 
-def test_key_and_prefix_exclude_each_other(raftq):
-    assert raftq("data", "get", "a", "--prefix", "b")[0] == 2
+@pytest.mark.parametrize(
+    ("options", "table", "as_json"),
+    [
+        ("", "abcd", "cadb"),
+        ("--limit 2", "ca", "ca"),
+        ("--order name --limit 2", "ab", "ab"),
+        ("--order name --after k/b", "cd", "cd"),
+        ("--order -name --after k/d --limit 2", "cb", "cb"),
+    ],
+)
+def test_listing_has_pages(raftq, options, table, as_json):
+    raftq("data", "replace", '{"k/c": 1, "k/a": 2, "k/d": 3, "k/b": 4, "l": 5}')
+    command = "data", "get", "--prefix", "k/", *options.split()
+    assert [line.split()[0] for line in raftq(*command)[1].splitlines()] == [f"k/{name}" for name in table]
+    assert list(json.loads(raftq(*command, "--json")[1])["keys"]) == [f"k/{name}" for name in as_json]
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ("a --prefix b", "not both"),
+        ("--limit 0", "--prefix"),
+        ("a --order name", "--prefix"),
+        ("--prefix a --after b", "order"),
+        ("--prefix a --order size", "-name"),
+    ],
+)
+def test_options_that_would_be_ignored_are_refused(raftq, options, cause):
+    code, out, err = raftq("data", "get", *options.split())
+    assert (code, out, cause in err) == (2, "", True)
 
 
 @pytest.mark.parametrize("value", ["-5", "-0.5", "-1e-3"])
