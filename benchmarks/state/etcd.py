@@ -1,4 +1,4 @@
-"""Measures the memory of one etcd member that holds the same keys."""
+"""One etcd member that holds the same keys."""
 
 import asyncio
 import json
@@ -18,7 +18,15 @@ _MAX_OPERATIONS = 128
 
 
 async def etcd_mib(keys: int) -> float:
-    """Return the resident memory after a restart, which discards the garbage of the writes."""
+    """Return the resident memory at rest."""
+    async with etcd_with_tickets(keys) as http, http.get("/metrics") as response:
+        resident = (await response.text()).partition("\nprocess_resident_memory_bytes ")[2].split()[0]
+    return round(float(resident) / (1 << 20), 1)
+
+
+@asynccontextmanager
+async def etcd_with_tickets(keys: int) -> AsyncIterator[aiohttp.ClientSession]:
+    """Store the keys, restart etcd to discard the garbage of the writes, and yield a client of its HTTP gateway."""
     port, peer_port = free_ports(2)
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-etcd-") as folder:
         async with _running(Path(folder), port, peer_port) as http:
@@ -26,9 +34,8 @@ async def etcd_mib(keys: int) -> float:
                 puts = [{"key": etcd_bytes(key), "value": etcd_bytes(json.dumps(each))} for key, each in piece.items()]
                 async with http.post("/v3/kv/txn", json={"success": [{"requestPut": put} for put in puts]}) as response:
                     await response.read()
-        async with _running(Path(folder), port, peer_port) as http, http.get("/metrics") as response:
-            resident = (await response.text()).partition("\nprocess_resident_memory_bytes ")[2].split()[0]
-    return round(float(resident) / (1 << 20), 1)
+        async with _running(Path(folder), port, peer_port) as http:
+            yield http
 
 
 @asynccontextmanager
