@@ -141,7 +141,7 @@ async def test_election_that_no_agent_has_seen_has_no_exact_time(cluster, page):
 
 async def test_short_election_is_not_red_and_proves_no_tolerance(cluster, page):
     view = await (await page.request.get(f"{cluster.agents[0].url}/v1/cluster")).json()
-    silent = view["members"][0] | {"role": "follower", "problem": "timed out"}
+    silent = view["members"][0] | {"role": "follower", "problem": "timed out", "pod_ready": None}
     election = {"leader": None, "leaderless_s": 0.015, "label": None, "leader_endpoints": None}
     await pretend_cluster(page, cluster.agents[0], members=[silent], **election)
     await expect(page.locator("h1:not(.bad) .dot.warn")).to_be_visible()
