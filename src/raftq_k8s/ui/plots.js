@@ -54,6 +54,7 @@ export function Bands({ view, recording, range }) {
       <svg width=${width} height=${height} role="img" aria-label=${describe(view, changes, unreached, range)}>
         <defs>
           <pattern id="hatch" width="6" height="6" patternUnits="userSpaceOnUse" patternTransform="rotate(45)">
+            <rect class="behind-hatch" width="6" height="6" />
             <rect class="hatch" width="2.5" height="6" />
           </pattern>
         </defs>
