@@ -17,6 +17,7 @@ import msgspec
 from raftq_k8s.state.cow_map import BATCH_SEGMENTS, SEARCHES_PER_PAUSE, FrozenMap, KeyItem
 
 Order: TypeAlias = Literal["name", "-name"]
+"""Order of a listing: by the UTF-8 bytes of the keys' names, or the reverse."""
 
 _Match: TypeAlias = tuple[bytes, bytes]
 """A key's name and its record, both without the prefix."""
