@@ -7,16 +7,12 @@ import pytest
 import pytest_asyncio
 
 from raftq_k8s.client import Client
+from tests.browser.page_parts import MARKS, expect, open_data
 from tests.support.agents.browser_cluster import page_of
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.shared_agents import repaired
-from tests.support.prerequisites import CHROMIUM
 
-playwright = pytest.importorskip("playwright.async_api")
-expect = playwright.expect
-
-pytestmark = [CHROMIUM.mark, pytest.mark.asyncio(loop_scope="session"), pytest.mark.xdist_group("browser")]
-expect.set_options(timeout=60_000)
+pytestmark = MARKS
 
 LISTINGS = "**/v1/data?*"
 LONG = "x" * 10_000
@@ -54,7 +50,7 @@ class Panel:
             await self.devtools.send("Network.enable")
             link = {"offline": False, "latency": 10, "downloadThroughput": megabits_per_s * 125_000}
             await self.devtools.send("Network.emulateNetworkConditions", link | {"uploadThroughput": -1})
-        await self.page.locator("details.panel > summary").click()
+        await open_data(self.page)
 
     async def listed(self):
         """Wait until the panel has loaded its page, and return the names exactly as they are shown."""
