@@ -105,6 +105,45 @@ def test_long_string_is_validated_with_little_memory(part: bytes) -> None:
     assert peak_bytes < 10 * len(body)
 
 
+def among_many_arrays(value: bytes) -> bytes:
+    return b"[%b%b]" % (b"[]," * 200, value)
+
+
+@pytest.mark.parametrize(
+    "value", [b"1e400", b"1" * 5000, b"01", b'"\xff"', b'{"\xed\xa0\x80":1}', b'"\\ud800"', rb'"\\",1e400,"\""']
+)
+def test_mistake_among_many_arrays_is_found(value: bytes) -> None:
+    with pytest.raises(InvalidJson):
+        validate_value(among_many_arrays(value))
+
+
+def test_number_out_of_range_is_reported_with_its_position() -> None:
+    with pytest.raises(InvalidJson, match=r"\$\[200\]"):
+        validate_value(among_many_arrays(b"1e400"))
+
+
+@pytest.mark.parametrize("before", [b"[]," * count + rb'"\\","\"]1e400",' for count in range(4)])
+@pytest.mark.parametrize("levels", [1, 2])
+def test_depth_is_exact_at_any_position(before: bytes, levels: int) -> None:
+    def value(depth: int) -> bytes:
+        return b"[" * levels + before + nested(depth - levels) + b",{}" + b"]" * levels
+
+    assert validate_value(value(MAX_VALUE_DEPTH))
+    with pytest.raises(InvalidJson):
+        validate_value(value(MAX_VALUE_DEPTH + 1))
+
+
+def test_validation_builds_no_arrays() -> None:
+    body = b"[%b]" % b",".join([nested(50)] * 1000)
+    tracemalloc.start()
+    try:
+        validate_value(body)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 10 * len(body)
+
+
 def test_brackets_in_strings_are_not_nesting() -> None:
     validate_value(json.dumps("[{" * 500 + '"' + "[" * 500).encode())
     validate_value(b"[" + b",".join([b"[]"] * 500) + b"]")
