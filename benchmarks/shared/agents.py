@@ -1,7 +1,7 @@
 """Starts a local cluster of agents in a temporary directory."""
 
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -9,10 +9,12 @@ from raftq_k8s.cli.demo.local_cluster import ClusterFailed, LocalAgent, LocalClu
 
 
 @asynccontextmanager
-async def running_agents(profile: str = "fast", members: int = 3) -> AsyncIterator[LocalCluster]:
+async def running_agents(
+    profile: str = "fast", members: int = 3, arguments: Sequence[str] = ()
+) -> AsyncIterator[LocalCluster]:
     """Start a cluster, and yield it when it has a leader and all agents are ready."""
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder:
-        arguments = ("--profile", profile, "--log-level", "warning")
+        arguments = ("--profile", profile, "--log-level", "warning", *arguments)
         async with LocalCluster(Path(folder), members, arguments) as cluster:
             await cluster.leader()
             await cluster.all_ready()

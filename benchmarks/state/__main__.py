@@ -9,7 +9,9 @@ import msgspec
 
 from benchmarks.shared.peers import INSTALL, installed_peers
 from benchmarks.shared.progress import say
+from benchmarks.state.bursts import KINDS, BurstFigures, compare_bursts
 from benchmarks.state.etcd import etcd_mib
+from benchmarks.state.large_events import SITUATIONS, LargeEvents, measure_large_events
 from benchmarks.state.restart import compare_restarts
 from benchmarks.state.sizes import MeasuredSize, measure_size
 from benchmarks.state.workload import fitting, ticket_keys
@@ -42,10 +44,15 @@ def _parse(words: Sequence[str] | None) -> argparse.Namespace:
     restart = parts.add_parser("restart", help="a restart beside the latest release (5 minutes)")
     restart.add_argument("--keys", type=_key_count, default="full", help="keys to load (default: %(default)s)")
     restart.add_argument("--rounds", type=int, default=3, help="restarts of each version (default: %(default)s)")
-    for part in sizes, writes, restart:
+    events = parts.add_parser("events", help="memory of an agent that sends 1 MB to 1,000 clients (4 minutes)")
+    events.add_argument("--situations", nargs="+", choices=SITUATIONS, default=SITUATIONS, help="(default: all)")
+    bursts = parts.add_parser("bursts", help="elections in bursts of 1 MB writes, beside the release (20 minutes)")
+    bursts.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS, help="(default: all)")
+    bursts.add_argument("--rounds", type=int, default=10, help="bursts of each kind (default: %(default)s)")
+    for part in bursts, events, sizes, writes, restart:
         part.add_argument("--json", action="store_true", help="print all figures as JSON")
     options = parser.parse_args(words)
-    if options.part != "sizes" and options.rounds < 1:
+    if "rounds" in options and options.rounds < 1:
         parts.choices[options.part].error("--rounds must be at least 1")
     if options.part == "sizes" and not options.no_etcd and "etcd" not in installed_peers():
         sizes.error(f"etcd is not installed; run `{INSTALL['etcd']}`, or pass --no-etcd")
@@ -97,11 +104,31 @@ async def _restart(options: argparse.Namespace) -> tuple[dict[str, ComparedFigur
     return figures, _table(["", "Released", "Current", "Ratio"], rows)
 
 
+async def _events(options: argparse.Namespace) -> tuple[dict[str, LargeEvents], str]:
+    figures = {}
+    for name in options.situations:
+        say(f"serving the situation {name}")
+        figures[name] = await measure_large_events(SITUATIONS[name], 1000)
+    rows = ([name, *map(str, msgspec.structs.astuple(one))] for name, one in figures.items())
+    return figures, _table(["Situation", "Served", "Reconnections", "Peak memory, MiB", "CPU s", "Elections"], rows)
+
+
+async def _bursts(options: argparse.Namespace) -> tuple[dict[str, dict[str, BurstFigures]], str]:
+    figures = await compare_bursts(options.kinds, options.rounds)
+    rows = (
+        [kind, version, *map(str, msgspec.structs.astuple(one))]
+        for kind, versions in figures.items()
+        for version, one in versions.items()
+    )
+    heading = ["Kind", "Version", "Bursts with elections", "Failed writes", "Longest stall, ms", "Longest burst, s"]
+    return figures, _table(heading, rows)
+
+
 def main(words: Sequence[str] | None = None) -> None:
     options = _parse(words)
-    measure = {"sizes": _sizes, "writes": _writes, "restart": _restart}[options.part]
+    parts = {"bursts": _bursts, "events": _events, "sizes": _sizes, "writes": _writes, "restart": _restart}
     try:
-        figures, table = asyncio.run(measure(options))
+        figures, table = asyncio.run(parts[options.part](options))
     except (ClientError, ClusterFailed, LoadFailed) as error:
         sys.exit(f"the benchmark failed: {error}")
     except KeyboardInterrupt:

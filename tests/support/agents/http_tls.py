@@ -26,7 +26,7 @@ class HttpCertificate:
         authority = load_or_create_authority(self.folder / "authority")
         issue_certificate(authority, self.folder, names, days, [ExtendedKeyUsageOID.SERVER_AUTH])
 
-    def arguments(self, *, only=False):
+    def arguments(self, *, only: bool = False) -> tuple[str, ...]:
         """Return the options for `raftq agent` or `LocalCluster`.
 
         With `only`, `LocalCluster.all_ready` still works, but `leader` and `LocalAgent.status` use plain HTTP.
@@ -42,5 +42,5 @@ class HttpCertificate:
         options = {"own_host": "127.0.0.1", "server_name": SERVER_NAME} | options
         return HttpTls(self.certificate, self.key, self.ca, **options)
 
-    def client_context(self):
+    def client_context(self) -> ssl.SSLContext:
         return ssl.create_default_context(cafile=self.ca)
