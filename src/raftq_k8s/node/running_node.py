@@ -81,7 +81,7 @@ class RunningNode:
         self._failed = failed
         self._loop = asyncio.get_running_loop()
         self._peer_io = PeerIO(transport, driver, self.enqueue, self._fail)
-        self._volume_io = VolumeIO(volume, driver, clock, partial(self._loop.call_soon_threadsafe, self._run_turn))
+        self._volume_io = VolumeIO(volume, driver, clock, partial(self._loop.call_soon_threadsafe, self._disk_answered))
         self._role = RaftRole.FOLLOWER
         self._reported_difference: str | None = None
         self._turn_scheduled = False
@@ -207,6 +207,11 @@ class RunningNode:
         if not self._turn_scheduled:
             self._turn_scheduled = True
             self._loop.call_soon(self._run_turn)
+
+    def _disk_answered(self) -> None:
+        # During a long job, each turn schedules another. An extra turn would double the wait of all other callbacks.
+        if not self._turn_scheduled:
+            self._run_turn()
 
     def _run_turn(self) -> None:
         self._turn_scheduled = False

@@ -134,6 +134,21 @@ def test_messages_leave_before_the_volume_is_woken() -> None:
     run(scenario())
 
 
+def test_disk_adds_no_turn_to_a_scheduled_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        node = await leading()
+        await asyncio.sleep(0)
+        turns: list[None] = []
+        monkeypatch.setattr(node, "_process_actions", lambda: turns.append(None))
+        node._volume_io._add(lambda now: None)
+        node.enqueue(lambda now: None)
+        await asyncio.sleep(0)
+        assert len(turns) == 1
+        node.stop()
+
+    run(scenario())
+
+
 def test_no_command_is_answered_before_its_write_is_completed() -> None:
     async def scenario() -> None:
         volume = NotingVolume(ME)
