@@ -19,8 +19,8 @@ key: the fingerprint, the slot, and the page's name. Only fingerprints have the 
 character finds the candidates. The number of buckets is fixed, because rehashing would stall the process. Hashes differ
 between processes, but affect neither the contents nor their order.
 
-A large merge patch runs `swap` 50,000 times while heartbeats wait. That is why it searches and writes in one pass, and
-why a rejected command is rolled back instead of being checked first. After changing it, run
+A large merge patch runs `swap` 50,000 times while later writes wait. That is why it searches and writes in one pass,
+and why a rejected command is rolled back instead of being checked first. After changing it, run
 `python -m benchmarks.state writes`. After changing `load`, run `python -m benchmarks.state restart`.
 """
 
@@ -78,6 +78,9 @@ class _Page(msgspec.Struct, gc=False):
     size_bytes: int = 0
     joins: int = 0
     """How often the segments were joined in pairs. The segment of a slot is `segments[slot >> joins]`."""
+
+    def copy(self) -> "_Page":
+        return _Page(self.name, self.segments.copy(), self.size_bytes, self.joins)
 
 
 class _Undo(msgspec.Struct, gc=False):
@@ -263,6 +266,17 @@ class CowMap:
         segments = tuple(chain.from_iterable(page.segments for page in self._pages.values()))
         return FrozenMap(segments, self._large_values.copy(), self.minimum_revision)
 
+    def copy(self) -> "CowMap":
+        """Return a map with the same contents, whose writes do not affect this one. Call this only after a commit."""
+        other = CowMap()
+        vars(other).update(vars(self))
+        other._buckets = self._buckets.copy()
+        other._large_values = self._large_values.copy()
+        other._pages = {name: page.copy() for name, page in self._pages.items()}
+        other._last_page = other._pages[self._last_page.name]
+        other._undo = _Undo(self._length, self._last_page.name, self.checksum)
+        return other
+
     def _count_records(self, key: str, bucket: int, fingerprint: str) -> int:
         """Count the key's records in the segments that the index lists for its fingerprint."""
         segments = {}  # several entries can lead to the same segment
@@ -292,7 +306,7 @@ class CowMap:
         return b"%b\xfe%d" % (value, revision)
 
     def _save(self, page: _Page) -> None:
-        self._undo.pages[page.name] = _Page(page.name, page.segments.copy(), page.size_bytes, page.joins)
+        self._undo.pages[page.name] = page.copy()
 
     def _append(self, records: bytes) -> str:
         """Add one or more records after all others, in the same segment, and return their address."""

@@ -18,8 +18,8 @@ from raftq_k8s.raft.types import NO_INDEX, Index
 from raftq_k8s.state import commands
 from raftq_k8s.state.commands import Applied, DeleteKey, DocumentResult, PutKey, PutKeyIf, RevisionMismatch
 from raftq_k8s.state.cow_map import CowMap, FrozenMap, KeyItem, VersionedValue
-from raftq_k8s.state.json_text import BRACES, MergeTooExpensive, encode_key, members_of, size_after_change
-from raftq_k8s.state.transaction import MAX_MERGED_BYTES, DocumentDraft, KeyOnNonObject
+from raftq_k8s.state.json_text import BRACES, members_of, size_after_change
+from raftq_k8s.state.transaction import DocumentDraft, encoded_members
 
 MAX_DOCUMENT_BYTES: Final = 64 << 20
 """Maximum size in bytes of the document's JSON. It is not configurable, because all members must reject the same
@@ -144,6 +144,15 @@ class Document:
         This is the size of the parsed JSON, plus an estimated cost for each key. The node uses the total to limit how
         much work it does when it applies a batch of log entries.
         """
+        self.prepared: DocumentDraft | None = None
+        """The work that `prepare` has done for the next command."""
+
+    def prepare(self, index: Index, operations: tuple[commands.Operation, ...]) -> bool:
+        """Do part of the next command's work, without any visible change. Return whether more may remain."""
+        if self.prepared is None:
+            keys = None if self._keys is None else self._keys.copy()
+            self.prepared = DocumentDraft(keys, self.size_bytes, index, operations)
+        return self.prepared.advance()
 
     def apply(self, index: Index, command: commands.DocumentCommand) -> DocumentResult:
         """Apply a command to the document, and return its result.
@@ -204,9 +213,7 @@ class Document:
         """Return the document as JSON, and the revision of its last change."""
         if self._keys is None:
             return self._text, self._changed
-        batches = filter(None, self._keys.freeze().batches())
-        parts = (b",".join([encode_key(key) + b":" + value for key, value, _ in batch]) for batch in batches)
-        return b"{%b}" % b",".join(parts), self._changed
+        return b"{%b}" % b",".join(encoded_members(self._keys)), self._changed
 
     @property
     def snapshot_bytes(self) -> int:
@@ -336,19 +343,19 @@ class Document:
 
         Return a tuple that tells for each operation whether its key existed, or a rejection if nothing was applied.
         """
-        draft = DocumentDraft(self._keys, self.size_bytes, index)
+        draft = self.prepared or DocumentDraft(self._keys, self.size_bytes, index, operations)
+        assert draft.revision == index
         try:
-            existed = tuple([draft.apply(operation) for operation in operations])
+            while draft.advance():
+                pass
+            if draft.invalid_json is not None:
+                raise UnreadableCommand(index, draft.invalid_json)
+            if draft.rejection is not None:
+                return draft.rejection
             if draft.size_bytes > self.limit_bytes:
                 return commands.DocumentTooLarge(index, self.limit_bytes)
             self._commit(index, draft)
-            return existed
-        except KeyOnNonObject:
-            return commands.DocumentNotObject(index)
-        except MergeTooExpensive:
-            return commands.PatchTooExpensive(index, MAX_MERGED_BYTES)
-        except (ValueError, RecursionError) as error:
-            raise UnreadableCommand(index, str(error)) from error
+            return tuple(draft.existed)
         finally:
             self.merged_bytes += draft.merged_bytes
             if self._keys is not None:
@@ -360,9 +367,9 @@ class Document:
             self._keys.commit()
         self.size_bytes = draft.size_bytes
         if draft.replaced:
-            self._text = draft.text
+            self._text = draft.text if draft.keys is None else b""
             self._changed = index
-            self.changes.add(index, None, self.whole()[0])
+            self.changes.add(index, None, draft.text)
         elif draft.steps or draft.patched:
             self._changed = index
             # One change more than the history keeps is enough to mark this revision as incomplete.

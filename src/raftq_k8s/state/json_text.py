@@ -28,6 +28,8 @@ MAX_VALUE_DEPTH: Final = 100
 
 MAX_DOCUMENT_DEPTH: Final = MAX_VALUE_DEPTH + 1
 
+_SHORT_BYTES = 16 << 10
+"""Up to this size, decoding is the fastest validation of JSON with few arrays and objects."""
 _WHITESPACE = b" \t\r\n"
 _BRACKETS_TO_BITS = bytes.maketrans(b"[{]}", b"1100")
 _OTHERS = bytes(byte for byte in range(256) if byte not in b"[]{}")
@@ -67,7 +69,7 @@ def validate_document(body: bytes) -> bytes:
 def _validate(body: bytes, max_depth: int) -> bytes:
     try:
         body = to_utf8(body)
-        if body.count(b"[") + body.count(b"{") <= max_depth:
+        if len(body) <= _SHORT_BYTES and body.count(b"[") + body.count(b"{") <= max_depth:
             _decoder.decode(body)
         elif _depth(_checked_structure(body)) > max_depth:
             raise RecursionError
@@ -110,7 +112,7 @@ def _depth(structure: bytes) -> int:
     bits += b"0" * (8 - len(bits) % 8)
     groups = int(bits, 2).to_bytes(len(bits) // 8)
     depths_before = accumulate(memoryview(groups.translate(_FINAL_LEVEL)).cast("b"), initial=0)
-    return max(map(add, depths_before, groups.translate(_HIGHEST_LEVEL)))
+    return int(max(map(add, depths_before, groups.translate(_HIGHEST_LEVEL))))
 
 
 def encode_value(value: Any) -> bytes:
@@ -165,7 +167,8 @@ def _refuse_equal_keys(members: list[tuple[str, Any]]) -> None:
 BRACES: Final = len(b"{}")
 
 encode_key = _encode
-_split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+raw_members_of = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+"""Like `members_of`, but more than twice as fast, because it does not copy the values."""
 
 
 def size_after_change(size_bytes: int, key: str, before: bytes | None, after: bytes | None) -> int:
@@ -190,7 +193,7 @@ def members_of(text: bytes) -> dict[str, bytes]:
 
     Raises `ValueError` or `RecursionError` for invalid JSON.
     """
-    return {name: bytes(value) for name, value in _split(text).items()}
+    return {name: bytes(value) for name, value in raw_members_of(text).items()}
 
 
 MEMBER_BYTES: Final = 128

@@ -15,10 +15,12 @@ import msgspec
 
 from raftq_k8s.state import commands
 from raftq_k8s.state.document import Document, NoKeysError
-from raftq_k8s.state.json_text import is_object, members_of
+from raftq_k8s.state.json_text import is_object, raw_members_of
 
 MAX_KEY_BYTES: Final = 512
 """Maximum length of a new top-level key, in bytes of UTF-8. Names inside a value have no limit."""
+
+_NULL: Final = msgspec.Raw(b"null")
 
 
 def find_new_long_key(command: bytes, document: Document) -> str | None:
@@ -40,9 +42,9 @@ def _written_keys(command: commands.Command | commands.UploadCommand) -> Iterato
         case commands.PutKey(key) | commands.PutKeyIf(key):
             yield key
         case commands.ReplaceDocument(text) | commands.UploadKeys(text) if is_object(text):
-            yield from members_of(text)
+            yield from raw_members_of(text)
         case commands.PatchDocument(text) if is_object(text):
-            yield from (key for key, value in members_of(text).items() if value != b"null")
+            yield from (key for key, value in raw_members_of(text).items() if value != _NULL)
         case commands.Transaction(_, operations):
             for operation in operations:
                 yield from _written_keys(operation)

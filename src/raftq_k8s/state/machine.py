@@ -154,6 +154,24 @@ class StateMachine:
         """The latest changes of the document. Installing a snapshot or finishing an upload clears them."""
         return self.document.changes
 
+    def prepare(self, index: Index, command: bytes) -> bool:
+        """Do part of the work of the next command, if it may change many keys. Return whether more may remain.
+
+        This is optional, and changes nothing that is visible. It only shortens the following call of `apply`.
+        """
+        try:
+            outer = commands.decode(command)
+            decoded = commands.decode_nested(outer) if isinstance(outer, commands.SessionCommand) else outer
+        except msgspec.DecodeError:
+            return False  # `apply` reports it
+        match decoded:
+            case PatchDocument() | ReplaceDocument():
+                return self.document.prepare(index, (decoded,))
+            case Transaction(_, operations) if not all(isinstance(each, PutKey | DeleteKey) for each in operations):
+                return self.document.prepare(index, operations)
+            case _:
+                return False
+
     def apply(self, index: Index, command: bytes) -> commands.CommandResult:
         """Apply one command from the log, and return its result.
 
@@ -163,6 +181,7 @@ class StateMachine:
             result = self._apply(index, commands.decode(command))
         except msgspec.DecodeError as error:
             raise UnreadableCommand(index, str(error)) from error
+        self.document.prepared = None
         self.document.applied_index = index
         return result
 

@@ -25,7 +25,8 @@ from raftq_k8s.raft.messages import (
     VoteRequest,
 )
 from raftq_k8s.raft.output import NO_OUTPUT, LeadershipState, PeerRejected
-from raftq_k8s.raft.types import BootId, Generation, Incarnation, Index, MemberId, Term
+from raftq_k8s.raft.types import BootId, Generation, Incarnation, Index, Instant, MemberId, Term
+from raftq_k8s.state import transaction
 from raftq_k8s.state.commands import Applied, PatchDocument, PauseCluster, PutKey, ResumeCluster, encode
 from raftq_k8s.state.document import UnreadableCommand
 from tests.support.raft.driver_cluster import DriverCluster, DriverNode, member, record
@@ -193,6 +194,26 @@ def test_large_commands_are_applied_in_several_steps(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(driver_of_node, "MAX_APPLIED_BYTES", len(command) + 1)
     cluster.submit("a", command, command, command)
     assert portions == [2, 3]
+
+
+def test_patch_of_many_keys_is_spread_over_several_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = DriverCluster("a")
+    cluster.elect()
+    driver = cluster["a"].driver
+    next_actions, key_counts = driver.next_actions, []
+
+    def noted(now: Instant) -> Actions | None:
+        actions = next_actions(now)
+        key_counts.append(cluster["a"].document.key_count)
+        return actions
+
+    monkeypatch.setattr(driver, "next_actions", noted)
+    monkeypatch.setattr(driver_of_node, "MAX_APPLIED_BYTES", 50)
+    monkeypatch.setattr(transaction, "KEYS_PER_STEP", 1)
+    patch = PatchDocument(msgspec.json.encode(dict.fromkeys("abcdefghij", 1)))
+    cluster.submit("a", encode(PutKey("k", b"1")), encode(patch))
+    assert key_counts.count(1) == 10
+    assert key_counts[-1] == 11
 
 
 def test_installed_snapshot_replaces_entries_to_apply() -> None:
