@@ -87,7 +87,7 @@ def _validate(body: bytes, max_depth: int) -> bytes:
 def _checked_structure(text: bytes) -> bytes:
     """Check that the JSON can be decoded, and return it without its strings. Raises the decoder's errors.
 
-    Building the arrays and objects of 1 MB can take 100 ms, mostly for garbage collection, while heartbeats wait. So
+    Building the arrays and objects of 1 MB and collecting their garbage can take 100 ms, while heartbeats wait. So
     they are skipped, and what skipping does not check is checked separately: the encoding, and the range of numbers.
     """
     try:

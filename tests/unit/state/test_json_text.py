@@ -93,9 +93,12 @@ def test_nesting_behind_duplicate_name_is_found() -> None:
         validate_value(b'{"a":' + nested(MAX_VALUE_DEPTH) + b',"a":1}')
 
 
-@pytest.mark.parametrize("part", [b"x", b"[x", rb"{\"a\":\n"])
-def test_long_string_is_validated_with_little_memory(part: bytes) -> None:
-    body = b'"%b"' % (part * 50_000)
+@pytest.mark.parametrize(
+    "body",
+    [*(b'"%b"' % (part * 50_000) for part in (b"x", b"[x", rb"{\"a\":\n")), b"[%b1]" % ((nested(50) + b",") * 1000)],
+    ids=["string", "brackets in a string", "escapes", "arrays"],
+)
+def test_long_value_is_validated_with_little_memory(body: bytes) -> None:
     tracemalloc.start()
     try:
         validate_value(body)
@@ -131,17 +134,6 @@ def test_depth_is_exact_at_any_position(before: bytes, levels: int) -> None:
     assert validate_value(value(MAX_VALUE_DEPTH))
     with pytest.raises(InvalidJson):
         validate_value(value(MAX_VALUE_DEPTH + 1))
-
-
-def test_validation_builds_no_arrays() -> None:
-    body = b"[%b]" % b",".join([nested(50)] * 1000)
-    tracemalloc.start()
-    try:
-        validate_value(body)
-        _, peak_bytes = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert peak_bytes < 10 * len(body)
 
 
 def test_brackets_in_strings_are_not_nesting() -> None:
