@@ -28,6 +28,7 @@ from raftq_k8s.state.listings import Listing
 from tests.support.agents.agent_usage import cpu_s
 
 _Row: TypeAlias = dict[str, Any]
+_Call: TypeAlias = Callable[[], Awaitable[object]]
 _SECONDS = 1.0
 _MIN_ROUNDS = 3
 
@@ -44,7 +45,7 @@ def _listings(keys: int) -> dict[str, Listing]:
     }
 
 
-async def _durations_ms(call: Callable[[], Awaitable[object]]) -> list[float]:
+async def _durations_ms(call: _Call) -> list[float]:
     durations: list[float] = []
     while len(durations) < _MIN_ROUNDS or sum(durations) < 1000 * _SECONDS:
         began = time.perf_counter()
@@ -99,7 +100,7 @@ async def _measure(keys: int, *, with_etcd: bool) -> list[_Row]:
             durations = await _durations_ms(partial(client.keys, **fields))
             figures = {"agent's CPU": 1000 * (cpu_s(agent) - cpu_before_s) / len(durations)}
             figures["Client.keys"] = median(durations)
-            calls = {"HTTP": partial(_download, http, "GET", f"{agent.url}/v1/data", params=fields)}
+            calls: dict[str, _Call] = {"HTTP": partial(_download, http, "GET", f"{agent.url}/v1/data", params=fields)}
             if listing.limit is not None:
                 calls |= {kind: partial(state.run, StateData.keys, **fields) for kind, state in states.items()}
             calls["raftq data get"] = partial(_run_command, agent, fields)

@@ -194,11 +194,7 @@ class FakeMembers:
             _member(ME, "voter", connected=True),
             _member(OTHER, "voter", connected=True, match_index=Index(11), lag=2, rtt_ms=0.4, last_seen_ms=21.0),
             _member(
-                *(MemberId("raftq-2"), "learner"),
-                connected=False,
-                match_index=Index(0),
-                lag=13,
-                last_seen_ms=9000.0,
+                *(MemberId("raftq-2"), "learner"), connected=False, match_index=Index(0), lag=13, last_seen_ms=9000.0
             ),
         )
 
