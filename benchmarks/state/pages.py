@@ -54,6 +54,10 @@ async def _durations_ms(call: _Call) -> list[float]:
     return durations
 
 
+async def _list(data: StateData, fields: dict[str, Any]) -> object:
+    return await data.keys(**fields)
+
+
 async def _download(http: aiohttp.ClientSession, method: str, url: str, **options: Any) -> None:
     async with http.request(method, url, raise_for_status=True, **options) as response:
         await response.read()
@@ -102,7 +106,7 @@ async def _measure(keys: int, *, with_etcd: bool) -> list[_Row]:
             figures["Client.keys"] = median(durations)
             calls: dict[str, _Call] = {"HTTP": partial(_download, http, "GET", f"{agent.url}/v1/data", params=fields)}
             if listing.limit is not None:
-                calls |= {kind: partial(state.run, StateData.keys, **fields) for kind, state in states.items()}
+                calls |= {kind: partial(state.run, _list, fields) for kind, state in states.items()}
             calls["raftq data get"] = partial(_run_command, agent, fields)
             if etcd is not None:
                 calls["etcd's HTTP"] = partial(_download, etcd, "POST", "/v3/kv/range", json=_etcd_range(listing))
