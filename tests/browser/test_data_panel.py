@@ -153,6 +153,21 @@ async def test_large_value_and_its_neighbours_are_shown_over_a_slow_link(panel):
     assert json.loads(await panel.open()) == document["report-full"]
 
 
+async def test_large_values_are_downloaded_one_at_a_time(panel):
+    await panel.show({name: name * 10_000 for name in "abc"})
+    await panel.listed()
+    held = asyncio.Queue()
+    await panel.page.route(LISTINGS, held.put_nowait)
+    for position in range(3):
+        await panel.names.nth(position).click()
+    for count in 1, 2, 3:
+        read = await held.get()
+        await expect(panel.page.get_by_text("Loading the value")).to_have_count(4 - count)
+        assert held.empty()
+        await read.continue_()
+    await expect(panel.value).to_have_count(3)
+
+
 async def test_large_values_are_listed_without_downloading_them(panel):
     document = {f"{number:02}": "x" * 1_000_000 for number in range(12)}
     requests, received = [], []

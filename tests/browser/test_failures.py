@@ -133,9 +133,12 @@ async def test_page_that_is_opened_after_a_total_outage_does_not_know_when_the_l
     await expect(page.locator(".history td.reason").last).to_contain_text("cause unknown")
 
 
-async def test_election_that_no_agent_has_seen_has_no_exact_time(cluster, page):
-    await pretend_cluster(page, cluster.agents[0], at=1000, failovers=[change(990, None, "raftq-2", 3, "unknown")])
+@pytest.mark.parametrize(("old", "reason"), [(None, "unknown"), ("raftq-0", "deposed")])
+async def test_election_that_no_agent_has_seen_has_no_exact_time(cluster, page, old, reason):
+    failovers = [change(950, "raftq-1", "raftq-0", 2), change(990, old, "raftq-2", 3, reason)]
+    await pretend_cluster(page, cluster.agents[0], at=1000, failovers=failovers)
     await expect(page.locator(".history td").first).to_contain_text("before")
+    await expect(page.locator(".history tbody td:nth-child(4)")).to_have_text(["at least 10 s", "unknown"])
     await expect(fact(page, "Last election")).to_have_text("unknown")
 
 

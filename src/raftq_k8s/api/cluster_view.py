@@ -102,6 +102,8 @@ class Answer(NamedTuple):
 
 _FRESH_S: Final = 2.0
 """Maximum age, in seconds, of a report whose outage counts. An older report may be about an outage that has ended."""
+_FIRST_RESPONSE_MS: Final = 500
+"""Time that a healthy member may take to respond to a new leader, which has no round-trip time until then."""
 
 
 def summarize(
@@ -216,7 +218,7 @@ def _is_silent(member: MemberStatus, answer: Answer | None, has_problem: bool, f
     """
     if member.rtt_ms is not None:
         return False
-    if has_problem and member.last_seen_ms is not None:  # only a leader reports `last_seen_ms`
+    if has_problem and (member.last_seen_ms or 0) > _FIRST_RESPONSE_MS:  # only a leader reports `last_seen_ms`
         return True
     if answer is None or answer.status.role is not RaftRole.LEADER:
         return False
@@ -339,7 +341,8 @@ class Collector:
     async def collect(self, wait_s: float, credentials: Credentials | None) -> ClusterView:
         """Query the other members for up to `wait_s`, and return the cluster view.
 
-        For a member that does not respond in time, the view uses its previous report.
+        For a member that does not respond in time, the view uses its previous report, unless this agent knows no
+        leader. That report might name one that has failed since.
         """
         own = self._own_answer()
         members = {member.name: member for member in own.members}
@@ -356,7 +359,8 @@ class Collector:
             await asyncio.wait(self._requests.values(), timeout=max(0.0, wait_until - loop_time()))
         own = self._own_answer()
         self._answers[own.status.member] = own if is_label_confirmed else own.without_claim()
-        silent = {name: "the member has not responded yet" for name in self._requests if name not in self._answers}
+        usable = self._answers if own.status.leader is not None else {}
+        silent = {name: "the member has not responded yet" for name in self._requests if name not in usable}
         return summarize(own.status.member, self._answers, silent | self._problems, loop_time(), time.time())
 
     async def _ask(self, member: MemberStatus, cluster: ClusterId | None, credentials: Credentials | None) -> None:

@@ -15,7 +15,7 @@ class ChangeReason(NamedTuple):
 
 CHANGE_REASONS: Final[Mapping[str, ChangeReason]] = {
     "first": ChangeReason("agents started", is_fault=False),
-    "transfer": ChangeReason("handover: cause unknown", is_fault=False),
+    "transfer": ChangeReason("handover", is_fault=False),
     "connection-lost": ChangeReason("leader crashed or disconnected", is_fault=True),
     "silent": ChangeReason("leader stopped responding", is_fault=True),
     "quorum-lost": ChangeReason("leader lost the quorum", is_fault=True),

@@ -4,7 +4,7 @@ import { html, render, useEffect, useReducer, useRef, useState } from "./preact.
 import { Data } from "./data.js";
 import { ago, bytes, count, dayAndTime, duration, milliseconds } from "./format.js";
 import { Bands, changesWithin, Lines, RANGES, unobserved, usualRange, withoutTraffic } from "./plots.js";
-import { Recording, roleOf } from "./recording.js";
+import { isSeenLate, isTimed, Recording, roleOf } from "./recording.js";
 import { ofBrowser } from "./storage.js";
 import { follow, wake } from "./stream.js";
 import { TokenForm } from "./token.js";
@@ -153,9 +153,9 @@ function Summary({ view, leaderships }) {
     <${Tolerance} view=${view} />
     <div class="fact">
       <h2>${hasChanged ? "Last election took" : "Leader changes"}</h2>
-      <strong>${!hasChanged ? "none" : change.from ? duration(change.duration_ms / 1000) : "unknown"}</strong>
+      <strong>${!hasChanged ? "none" : isTimed(change) ? duration(change.duration_ms / 1000) : "unknown"}</strong>
       ${!hasChanged && html`<p>in the recorded history</p>`}
-      ${hasChanged && change.reason !== "unknown" &&
+      ${hasChanged && !isSeenLate(change) &&
       html`<p>${ago(view.at - change.at)}</p><p class="cause">${reason}</p>`}
     </div>
     ${view.label && html`<${LabelTruth} view=${view} />`}
@@ -294,14 +294,14 @@ function Changes({ view, leaderships }) {
           const { change } = lead;
           return html`<tr key=${change.term}>
             <td title=${new Date(change.at * 1000).toISOString()}>
-              ${change.reason === "unknown" && "before "}${dayAndTime(change.at)}
+              ${isSeenLate(change) && "before "}${dayAndTime(change.at)}
             </td>
             <td class="wide">${change.term}</td>
             <td class="long">
               ${change.from && html`<span class="muted wide">${change.from} →</span>`} ${change.to}
             </td>
             <td>${describeTenure(lead, view)}</td>
-            <td>${change.from ? duration(change.duration_ms / 1000) : "–"}</td>
+            <td>${isTimed(change) ? duration(change.duration_ms / 1000) : "–"}</td>
             <td class="reason">${lead.reason}</td>
           </tr>`;
         })}
@@ -315,7 +315,7 @@ function Changes({ view, leaderships }) {
 /** Say for how long a member has led. That is only a lower bound if nobody saw the leadership begin or end. */
 function describeTenure({ change, from, until, isOpenEnded }, view) {
   if (isOpenEnded && until - from < 1) return "unknown";
-  const mayBeOlder = change.from === null && change.term !== view.term;
+  const mayBeOlder = isSeenLate(change) || (change.from === null && change.term !== view.term);
   return `${isOpenEnded || mayBeOlder ? "at least " : ""}${duration(until - from)}`;
 }
 
@@ -365,7 +365,7 @@ function Legend({ view, recording, range }) {
     html`<span><i class="leads traffic-unknown"></i>leader, traffic unknown</span>`}
     <span><i class="follows"></i>follower</span>
     <span><i class="away"></i>unreachable</span>
-    ${recording.unknownUntil > view.at - range && html`<span><i class="unseen"></i>unknown</span>`}
+    <span><i class="unseen"></i>unknown</span>
     ${latest && html`<span>election took <b>${duration(latest.duration_ms / 1000)}</b></span>`}
   </p>`;
 }

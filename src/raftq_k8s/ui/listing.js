@@ -46,8 +46,19 @@ export async function readKey(name, signal) {
   return key?.name === name ? key : null;
 }
 
-/** Return one key with its whole value, or `null` if it does not exist. */
-export async function readWholeKey(name, signal) {
+let previousDownload = Promise.resolve();
+
+/**
+ * Return one key with its whole value, or `null` if it does not exist. These downloads take turns, because on a slow
+ * link they would otherwise hold all of the browser's six connections to the agent.
+ */
+export function readWholeKey(name, signal) {
+  const key = previousDownload.then(() => downloadKey(name, signal));
+  previousDownload = key.then(Boolean, Boolean); // keeps neither the value nor the error
+  return key;
+}
+
+async function downloadKey(name, signal) {
   let text = "";
   for await (const piece of download(name, undefined, 1, signal)) text += piece;
   const key = parseKeyHead(parseHead(text).rest);

@@ -2,7 +2,7 @@
 
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./preact.js";
 import { clock, count, duration, milliseconds } from "./format.js";
-import { KEPT_S, MIN_OUTAGE_S } from "./recording.js";
+import { isTimed, KEPT_S, MIN_OUTAGE_S } from "./recording.js";
 
 export const RANGES = [["1 min", 60], ["5 min", 300], ["30 min", 1800], ["3 h", KEPT_S]];
 const [[, SHORTEST_S], [, USUAL_S]] = RANGES;
@@ -13,9 +13,9 @@ export function usualRange(view) {
   return age < USUAL_S / 2 ? SHORTEST_S : USUAL_S;
 }
 
-/** Return the leader changes of the last `range` seconds, without the election of the first known leader. */
+/** Return the leader changes of the last `range` seconds, of which the durations are known. */
 export const changesWithin = ({ leaderships, at }, range) =>
-  leaderships.map(({ change }) => change).filter((change) => change.at > at - range && change.from !== null);
+  leaderships.map(({ change }) => change).filter((change) => change.at > at - range && isTimed(change));
 
 // -------------------------------------------------------------------------------------------------------------- bands
 

@@ -16,8 +16,6 @@ export class Recording {
   leaderships = [];
   /** Periods in which a member did not lead, and was reachable or not, as `{away, from, until}` by member. */
   presence = new Map();
-  /** End of the latest period in which a member's role is unknown. */
-  unknownUntil = Infinity;
   /** Periods in which no Ready pod had the label, as `{from, until}`. The agents also report those before the page. */
   outages = [];
   /** Periods in which the serving agent was not running yet, so that `outages` may be incomplete. */
@@ -70,7 +68,6 @@ export class Recording {
   #addPresence(view, continues) {
     for (const member of view.members) {
       const role = roleOf(member, view);
-      if (role === "unknown" || !continues) this.unknownUntil = view.at;
       if (role === "unknown") continue;
       const periods = (this.presence.get(member.name) ?? []).filter(({ until }) => until > view.at - KEPT_S);
       this.presence.set(member.name, periods);
@@ -150,9 +147,16 @@ function pad(line, length) {
   while (line.length < length) line.push(null);
 }
 
+/** Return whether the election may be much older than its report. A replaced leader may have been frozen meanwhile. */
+export const isSeenLate = ({ reason, from, to }) =>
+  reason === "unknown" || (["deposed", "quorum-lost"].includes(reason) && from !== to);
+
+/** Return whether the duration of the election is known. */
+export const isTimed = (change) => change.from !== null && !isSeenLate(change);
+
 /** Return until when the winner of the election `change` has led, or `null` if no agent knows. */
 function findEnd(change, next, view) {
-  if (next) return next.from === change.to ? next.at - next.duration_ms / 1000 : null;
+  if (next) return next.from === change.to && isTimed(next) ? next.at - next.duration_ms / 1000 : null;
   if (view.leader) return view.leader === change.to && view.term === change.term ? view.at : null;
   // The field is missing if the agent does not tell whether it has seen a leader.
   return view.leaderless_at_least === false ? view.at - view.leaderless_s : null;
@@ -167,6 +171,6 @@ export const roleOf = (member, view) =>
 
 /** Compare two reports of one election. A member that was stopped or frozen has missed details, or has seen it late. */
 function isBetter(report, other) {
-  const knowledge = (change) => (change.reason !== "unknown") + (change.from !== null) + Boolean(change.cause);
+  const knowledge = (change) => !isSeenLate(change) + (change.from !== null) + Boolean(change.cause);
   return (knowledge(report) - knowledge(other) || other.at - report.at) > 0;
 }

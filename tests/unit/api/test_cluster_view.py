@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -12,7 +14,7 @@ from aiohttp import ClientSession, web
 from raftq_k8s.api import cluster, member_client, ui
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.auth import Authorizer
-from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
+from raftq_k8s.api.cluster_view import Answer, Collector, StatusReport, summarize
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.node.status import Failover, MemberStatus, RaftRole
@@ -159,6 +161,12 @@ def test_connected_member_is_away_if_it_responds_neither_to_the_leader_nor_over_
     assert (roles(view)[THIRD], view.tolerates) == (role, tolerates)
 
 
+def test_member_without_http_is_not_away_while_its_first_heartbeat_is_under_way():
+    third = msgspec.structs.replace(member(THIRD), rtt_ms=None, last_seen_ms=3.0)
+    leading = answer(ME, RaftRole.LEADER, 8, ME)._replace(members=[member(ME), member(OTHER), third])
+    assert view_of(leading, raftq_2="refused").tolerates == 1
+
+
 @pytest.mark.parametrize(
     ("reason", "last_role", "role"),
     [
@@ -301,6 +309,21 @@ async def test_leader_tells_about_the_members(
         monkeypatch.setattr(raftq.members, "statuses", lambda: (member(ME), member(OTHER, address=address)))
         view = await fetch(http)
     assert (view.leader, member_named(view, ME).lag) == (OTHER, 2)
+
+
+@pytest.mark.parametrize("known_leader", [OTHER, None])
+async def test_earlier_report_of_a_frozen_leader_counts_only_while_this_agent_knows_a_leader(known_leader) -> None:
+    own = answer(ME, RaftRole.FOLLOWER, 8, known_leader)._replace(members=[member(ME), member(OTHER, address="b:1")])
+    members = AsyncMock()
+    members.get_json.side_effect = [
+        StatusReport(OTHER, role=RaftRole.LEADER, term=8, leader=OTHER),
+        SimpleNamespace(members=own.members),
+        SimpleNamespace(failovers=()),
+    ]
+    async with Collector(lambda: own, AsyncMock(), members) as collector:
+        assert (await collector.collect(30, None)).leader == OTHER
+        members.get_json = lambda *_: asyncio.Future()
+        assert (await collector.collect(0, None)).leader == known_leader
 
 
 async def test_member_that_does_not_answer_is_asked_once_for_all_who_wait(
