@@ -12,6 +12,7 @@ import pytest
 import pytest_asyncio
 from aiohttp import ClientSession
 
+from raftq_k8s.cli.common.output import Exit
 from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent
 from raftq_k8s.client import Client, RequestRejected, State, StateData, Unavailable
 from tests.support.agents.agent_process import run_python, running_command
@@ -162,6 +163,9 @@ async def test_agent_never_gives_a_wrong_page(pair: Pair) -> None:
         for call in client.keys, partial(State(client).run, StateData.keys):
             with pytest.raises(Unavailable, match="upgrade"):
                 await call("job/", order="name", after="job/a")
+        paging = "data", "get", "--prefix=", "--order=name", "--server", pair.agent.url
+        refused = await run_python("-m", "raftq_k8s.cli.main", *paging)
+        assert (refused.code, refused.output) == (Exit.UNAVAILABLE, "")
     else:
         assert list((await client.keys("job/", order="name", after="job/a")).keys) == ["job/b", "job/c"]
     command = "data", "get", "--prefix", "job/", "--server", pair.agent.url

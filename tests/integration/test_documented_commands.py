@@ -302,7 +302,7 @@ def test_unit_test_of_the_guide_passes(queue_of_the_guide):
 async def test_pages_of_the_guide_have_every_invoice(cluster, queue_of_the_guide):
     client = queue_of_the_guide["raftq"] = Client((await cluster.leader()).url)
     await client.patch({f"invoice/{name}/{number:06}": number for number in range(70) for name in ("ann", "anna")})
-    first, after = await queue_of_the_guide["invoices"]("ann")
+    first, after = await queue_of_the_guide["invoices"]("ann", "")
     assert first == list(range(69, 19, -1))
     assert await queue_of_the_guide["invoices"]("ann", after) == (list(range(19, -1, -1)), None)
 

@@ -52,7 +52,7 @@ MAX_PACKED_BYTES: Final = 512
 BATCH_SEGMENTS: Final = 32
 """Number of segments that are searched and decoded in one step."""
 
-SEARCHES_PER_PAUSE: Final = 32
+_SEARCHES_PER_PAUSE: Final = 32
 """A search that finds nothing yields an empty batch after this many steps, so that its caller can do other work."""
 
 PAGE_SLOTS: Final = 128
@@ -119,7 +119,7 @@ class FrozenMap(msgspec.Struct, frozen=True):
                         return
                     limit -= len(batch)
                 yield batch
-            elif number % SEARCHES_PER_PAUSE == 0:
+            elif number % _SEARCHES_PER_PAUSE == 0:
                 yield []
 
     def decode(self, records: bytes) -> list[KeyItem]:

@@ -14,7 +14,7 @@ from zlib import crc32
 
 import msgspec
 
-from raftq_k8s.state.cow_map import BATCH_SEGMENTS, SEARCHES_PER_PAUSE, FrozenMap, KeyItem
+from raftq_k8s.state.cow_map import BATCH_SEGMENTS, FrozenMap, KeyItem
 
 Order: TypeAlias = Literal["name", "-name"]
 """Order of a listing: by the UTF-8 bytes of the keys' names, or the reverse."""
@@ -22,11 +22,11 @@ Order: TypeAlias = Literal["name", "-name"]
 _Match: TypeAlias = tuple[bytes, bytes]
 """A key's name and its record, both without the prefix."""
 
-_MAX_PAGE_KEYS: Final = 2048
+_MAX_PAGE_KEYS: Final = 1024
 """Limit up to which a search keeps the records that it finds. Beyond it, only their addresses are kept."""
 _RUN_SEGMENTS: Final = 128
-"""Number of segments that are sorted in one step."""
-_BATCH_KEYS: Final = 512
+"""Number of segments that are searched or sorted between two pauses, which takes about a millisecond."""
+_BATCH_KEYS: Final = 256
 
 
 class Listing(msgspec.Struct, frozen=True):
@@ -50,6 +50,11 @@ class Listing(msgspec.Struct, frozen=True):
             _check_text("after", self.after)
             if self.order is None:
                 raise ValueError("after applies only to a listing by name: add the order name or -name")
+
+    @property
+    def is_page(self) -> bool:
+        """Whether the limit is so low that a search by name need not sort all matches."""
+        return self.limit is not None and self.limit <= _MAX_PAGE_KEYS
 
     def with_limit(self, limit: int | None) -> "Listing":
         return msgspec.structs.replace(self, limit=limit)
@@ -85,6 +90,7 @@ class _SearchByName:
     def __init__(self, listing: Listing, keys: FrozenMap) -> None:
         self._keys = keys
         self._limit = sys.maxsize if listing.limit is None else min(listing.limit, sys.maxsize)
+        self._is_page = listing.is_page
         self._is_reversed = listing.order == "-name"
         self._start = b"\xff" + listing.prefix.encode()
         self._low = b""
@@ -102,7 +108,7 @@ class _SearchByName:
     def batches(self) -> Iterator[list[KeyItem]]:
         if self._limit == 0:
             return
-        if self._limit <= _MAX_PAGE_KEYS:
+        if self._is_page:
             page: list[_Match] = []
             yield from self._fill(page, self._limit)
             matches: Iterator[_Match] = iter(page)
@@ -133,7 +139,7 @@ class _SearchByName:
                 del page[limit:]
                 last_name, _ = page[-1]
                 low, high = (last_name, high) if self._is_reversed else (low, last_name)
-            if number % SEARCHES_PER_PAUSE == 0:
+            if number * BATCH_SEGMENTS % _RUN_SEGMENTS == 0:
                 yield []
         page.sort(reverse=self._is_reversed)
 

@@ -262,6 +262,35 @@ async def test_page_that_cannot_be_served_is_refused(http: ClientSession, query:
         await problem(response, 400)
 
 
+async def test_cursor_that_is_not_utf8_is_refused(http: ClientSession) -> None:
+    async with http.get(URL("/v1/data?prefix=a&order=name&after=a%FF", encoded=True)) as response:
+        await problem(response, 400)
+
+
+@pytest.mark.parametrize(("slow", "cheap"), [("&order=name", "&order=name&limit=9"), ("&order=name&limit=9", "")])
+async def test_listing_does_not_wait_for_costlier_ones(
+    http: ClientSession, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch, slow: str, cheap: str
+) -> None:
+    searched = []
+
+    def search(keys, listing, revision):
+        searched.append(listing.prefix)
+        while "cheap" not in searched:
+            yield b""
+
+    async def list_keys(query):
+        async with http.get(f"/v1/data?prefix={query}") as response:
+            assert response.status == 200
+
+    monkeypatch.setattr("raftq_k8s.api.data.keys_with_revisions", search)
+    await raftq.submit(PutKey("large", b'"' + b"x" * CHUNK_BYTES + b'"'), 1.0)
+    running = asyncio.gather(*(list_keys(f"slow{slow}") for _ in range(_MAX_SEARCHES)))
+    await until(lambda: searched, "the first search")
+    await list_keys(f"cheap{cheap}")
+    await running
+    assert searched[:2] == ["slow", "cheap"]
+
+
 def test_search_stops_at_the_limit() -> None:
     keys = CowMap()
     for number in range(20_000):

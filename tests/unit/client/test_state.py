@@ -223,6 +223,15 @@ async def test_calls_that_number_keys_share_one_page_and_see_each_other(monkeypa
     assert state._store.keys.call_count == 1
 
 
+async def test_page_is_fetched_again_after_one_of_its_keys_is_deleted():
+    async def function(data):
+        await data.keys("job/", order="name", limit=2)
+        data.delete("job/0")
+        return list(await data.keys("job/", order="name", limit=2))
+
+    assert await state_with(jobs(4)).run(function) == ["job/1", "job/2"]
+
+
 async def test_change_of_a_listed_value_needs_a_put():
     async def function(data):
         (await data.keys())["cart"].append(1)

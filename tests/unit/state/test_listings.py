@@ -60,10 +60,10 @@ def test_search_pauses_after_each_part_of_a_large_document(limit):
             self.read += len(found) if isinstance(part, slice) else 1
             return found
 
-    segments = CountedSegments(numbered(120_000).segments)
-    assert len(segments) > 3000
+    segments = CountedSegments(numbered(40_000).segments)
+    assert len(segments) > 1000
     for _ in Listing("a/", limit, "-name").search(FrozenMap(segments, {}, 0)):
-        assert segments.read <= 1024
+        assert segments.read <= 512
         segments.read = 0
 
 
