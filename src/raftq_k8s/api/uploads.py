@@ -54,7 +54,7 @@ class UploadApi:
         """Upload some keys of a document that is too large for a single request."""
         await self._prepare(request)
         body = await self._bodies.read(request)
-        async with self._writer.queue.turn(body):
+        async with self._writer.queue.turn(request, body):
             members = validate_document(body)
             if not is_object(members):
                 detail = "the request body must be a JSON object that contains the keys to add"

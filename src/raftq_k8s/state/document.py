@@ -147,11 +147,13 @@ class Document:
         self.prepared: DocumentDraft | None = None
         """The work that `prepare` has done for the next command."""
 
-    def prepare(self, index: Index, operations: tuple[commands.Operation, ...]) -> bool:
+    def prepare(self, index: Index, transaction: commands.Transaction) -> bool:
         """Do part of the next command's work, without any visible change. Return whether more may remain."""
         if self.prepared is None:
+            if self._check_conditions(index, transaction) is not None:
+                return False
             keys = None if self._keys is None else self._keys.copy()
-            self.prepared = DocumentDraft(keys, self.size_bytes, index, operations)
+            self.prepared = DocumentDraft(keys, self.size_bytes, index, transaction.operations)
         return self.prepared.advance()
 
     def apply(self, index: Index, command: commands.DocumentCommand) -> DocumentResult:
@@ -323,7 +325,8 @@ class Document:
         value = keys.get(key)
         return NO_INDEX if value is None else value[1]
 
-    def _apply_transaction(self, index: Index, transaction: commands.Transaction) -> DocumentResult:
+    def _check_conditions(self, index: Index, transaction: commands.Transaction) -> DocumentResult | None:
+        """Return the transaction's result if one of its conditions fails."""
         for number, condition in enumerate(transaction.conditions):
             if condition.key is None:
                 found: int = self._changed
@@ -333,6 +336,11 @@ class Document:
                 found = self._revision_of(self._keys, condition.key)
             if not condition.holds(found):
                 return RevisionMismatch(index, found, number)
+        return None
+
+    def _apply_transaction(self, index: Index, transaction: commands.Transaction) -> DocumentResult:
+        if (failure := self._check_conditions(index, transaction)) is not None:
+            return failure
         existed = self._apply_operations(index, transaction.operations)
         return commands.TransactionApplied(index, existed) if isinstance(existed, tuple) else existed
 

@@ -166,9 +166,9 @@ class StateMachine:
             return False  # `apply` reports it
         match decoded:
             case PatchDocument() | ReplaceDocument():
-                return self.document.prepare(index, (decoded,))
+                return self.document.prepare(index, Transaction((), (decoded,)))
             case Transaction(_, operations) if not all(isinstance(each, PutKey | DeleteKey) for each in operations):
-                return self.document.prepare(index, operations)
+                return self.document.prepare(index, decoded)
             case _:
                 return False
 

@@ -86,7 +86,7 @@ async def test_half_closed_connection_stays_open_while_the_client_reads_slowly(c
     connection.pause_writing()
     writer.write(3 * b"GET /v1/data/a HTTP/1.1\r\nHost: localhost\r\n\r\n")
     writer.write_eof()
-    await until(lambda: connection._has_ended, "the end of the requests", every_s=0)
+    await until(lambda: connection.has_ended, "the end of the requests", every_s=0)
     await let_idle_check_run()
     connection.resume_writing()
     assert (await asyncio.wait_for(reader.read(), 10)).count(LARGE) == 3

@@ -53,7 +53,7 @@ async def interrupt(api, request, ending):
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         elif ending == "close":  # with unread data, closing alone would be a reset
             client.shutdown(socket.SHUT_WR)
-            await until(lambda: connection._has_ended, "the server to see the end")
+            await until(lambda: connection.has_ended, "the server to see the end")
     await until(lambda: not api.connections, "the end of the connection")
 
 

@@ -2,13 +2,15 @@
 
 import asyncio
 from collections.abc import Callable
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import ClientSession
 
 from raftq_k8s.api import write_queue
+from raftq_k8s.api.connections import Connection
 from raftq_k8s.api.write_queue import SMALL_BODY_BYTES, WriteQueue
-from raftq_k8s.node.errors import NoLeader, OutcomeUnknown, Overloaded, WrongTerm
+from raftq_k8s.node.errors import NoLeader, Overloaded, WrongTerm
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.types import Term
 
@@ -19,8 +21,9 @@ FAST = RaftConfig(100, 400, 800)
 class Writes:
     """Writes that stay in their turn until the test ends them."""
 
-    def __init__(self, raft: RaftConfig = FAST) -> None:
-        self.queue = WriteQueue(raft)
+    def __init__(self, raft: RaftConfig = FAST, timeout_s: float = 60, *, has_leader: bool = True) -> None:
+        self.queue = WriteQueue(raft, timeout_s, lambda: has_leader)
+        self.departed: set[int] = set()
         self.begun: dict[int, asyncio.Future[None]] = {}
         self.tasks: list[asyncio.Task[None]] = []
 
@@ -30,7 +33,9 @@ class Writes:
         await settle()
 
     async def _write(self, number: int, body: bytes) -> None:
-        async with self.queue.turn(body):
+        connection = Mock(Connection)
+        type(connection).has_ended = property(lambda _: number in self.departed)
+        async with self.queue.turn(Mock(protocol=connection), body):
             self.begun[number] = asyncio.get_running_loop().create_future()
             await self.begun[number]
 
@@ -58,7 +63,7 @@ async def test_only_small_writes_overtake() -> None:
     assert [*writes.begun] == [0, 3]
 
 
-@pytest.mark.parametrize(("raft", "together"), [(FAST, 5), (RaftConfig(250, 1000, 2000), 41)])
+@pytest.mark.parametrize(("raft", "together"), [(FAST, 10), (RaftConfig(250, 1000, 2000), 47)])
 async def test_as_many_bytes_are_checked_as_the_leader_replicates(raft: RaftConfig, together: int) -> None:
     writes = Writes(raft)
     await writes.send(*[b"x" * 100_000] * 50)
@@ -74,15 +79,22 @@ async def test_waiting_bytes_are_limited() -> None:
     assert not writes.tasks[-1].done()
 
 
-@pytest.mark.parametrize("error", [NoLeader(), OutcomeUnknown()])
-async def test_waiting_writes_fail_with_one_that_was_not_committed(error: Exception) -> None:
-    writes = Writes()
+@pytest.mark.parametrize(("has_leader", "error"), [(True, Overloaded), (False, NoLeader)])
+async def test_write_that_waits_too_long_is_refused(has_leader: bool, error: type[Exception]) -> None:
+    writes = Writes(timeout_s=0.01, has_leader=has_leader)
     await writes.send(MEGABYTE, MEGABYTE, MEGABYTE)
-    writes.begun[0].set_exception(error)
-    errors = await asyncio.wait_for(asyncio.gather(*writes.tasks, return_exceptions=True), 10)
-    assert [*map(type, errors)] == [type(error), NoLeader, NoLeader]
+    assert [*map(type, await asyncio.gather(*writes.tasks[1:], return_exceptions=True))] == [error, error]
+    await writes.commit(0)
     await writes.send(MEGABYTE)
     assert [*writes.begun] == [0, 3]
+
+
+async def test_write_is_dropped_only_if_its_client_has_left_while_it_waited() -> None:
+    writes = Writes()
+    writes.departed = {0, 1}  # the first may only have half-closed its connection
+    await writes.send(MEGABYTE, MEGABYTE, MEGABYTE)
+    await writes.commit(0)
+    assert [*writes.begun] == [0, 2]
 
 
 @pytest.mark.parametrize("error", [ValueError(), WrongTerm(Term(1))])

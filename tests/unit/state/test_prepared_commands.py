@@ -13,6 +13,7 @@ from raftq_k8s.state.commands import (
     PatchDocument,
     PutKey,
     ReplaceDocument,
+    RevisionCondition,
     SessionCommand,
     Transaction,
     encode,
@@ -69,6 +70,11 @@ def test_many_keys_are_changed_in_steps_before_the_command_is_applied(command: D
     with patch.object(transaction.CowMap, "swap", side_effect=AssertionError):
         state.apply(Index(2), encode(command))
     assert state.document.key_count == 3500
+
+
+def test_patch_whose_condition_fails_is_not_prepared() -> None:
+    stale = Transaction((RevisionCondition(None, (7,)),), (PatchDocument(MANY_KEYS),))
+    assert not StateMachine().prepare(Index(1), encode(stale))
 
 
 @pytest.mark.parametrize("command", [b"\xc1", encode(PatchDocument(b'{"a":'))])
