@@ -3,10 +3,9 @@
 Values are JSON. They are pretty-printed on a terminal, and printed exactly as stored when the output is piped.
 """
 
-import json
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Annotated, Any, AnyStr, TypeAlias
 
@@ -15,6 +14,7 @@ import typer
 
 from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
+from raftq_k8s.cli.key_table import key_table, one_line, printable
 from raftq_k8s.client import Change, Client, Consistency, ExpectedRevision, Order, Presence
 from raftq_k8s.client.http import key_path
 from raftq_k8s.client.listings import decode_listing, request_for
@@ -112,7 +112,7 @@ async def get(
             listing = Listing(prefix, limit, order, after)
         except ValueError as error:
             raise typer.BadParameter(str(error)) from None
-        await _print_keys(client, listing, consistency, as_json)
+        sys.stdout.buffer.writelines(await _listing_output(client, listing, consistency, as_json))
         return 0
     if (order, after, limit) != (None, None, None):
         raise typer.BadParameter("--order, --after and --limit need --prefix; to list all keys, use --prefix ''")
@@ -121,7 +121,7 @@ async def get(
     elif (value := await client.get(key, consistency=consistency)) is not None:
         found = value
     else:
-        return fail(f"no such key: {_printable(key)}", Exit.FAILURE)
+        return fail(f"no such key: {printable(key)}", Exit.FAILURE)
     if as_json:
         fields = {"revision": found.revision, "value": msgspec.Raw(found.text)}
         _print(msgspec.json.encode(fields if key is None else {"key": key} | fields))
@@ -132,20 +132,10 @@ async def get(
     return 0
 
 
-async def _print_keys(client: Client, listing: Listing, consistency: Consistency, as_json: bool) -> None:
-    # A whole table is sorted by name. The agent needs far less memory for that, but may be too old for it.
-    is_whole_table = not as_json and listing == Listing(listing.prefix)
-    requested = Listing(listing.prefix, order="name") if is_whole_table else listing
-    response = await client.send(request_for(requested, consistency))
+async def _listing_output(client: Client, listing: Listing, consistency: Consistency, as_json: bool) -> Iterable[bytes]:
+    response = await client.send(request_for(listing, consistency))
     found = decode_listing(response, listing)
-    if as_json:
-        sys.stdout.buffer.writelines([response.body, b"\n"])
-        return
-    width = max((len(_printable(key)) for key, _ in found.items()), default=0)
-    sys.stdout.buffer.writelines(
-        f"{_printable(key):<{width}}  {at.revision:>9}  ".encode() + _one_line(bytes(at.value)) + b"\n"
-        for key, at in (sorted(found.items()) if found.order != requested.order else found.items())
-    )
+    return (response.body, b"\n") if as_json else key_table(found, sorts=listing == Listing(listing.prefix))
 
 
 @data.command(
@@ -194,7 +184,7 @@ async def delete(client: Client, as_json: bool, key: Key, if_revision: IfRevisio
     if as_json:
         print_result(as_json, {"existed": existed}, "")
     elif not existed:
-        return fail(f"no such key: {_printable(key)}", Exit.FAILURE)
+        return fail(f"no such key: {printable(key)}", Exit.FAILURE)
     return 0 if existed else Exit.FAILURE
 
 
@@ -318,18 +308,9 @@ def _change_line(revision: int, change: Change, as_json: bool) -> bytes:
         result: dict[str, Any] = {"revision": revision, "key": change.key}
         result |= {"deleted": True} if change.text is None else {"value": msgspec.Raw(change.text)}
         return msgspec.json.encode(result)
-    key = "(the whole document)" if change.key is None else _printable(change.key)
-    value = b"deleted" if change.text is None else b"= " + _one_line(change.text)
+    key = "(the whole document)" if change.key is None else printable(change.key)
+    value = b"deleted" if change.text is None else b"= " + one_line(change.text)
     return f"{revision:>9}  {key} ".encode() + value
-
-
-def _printable(key: str) -> str:
-    """Return the key for display in a terminal. If it has unprintable characters, return it as a JSON string."""
-    return key if key.isprintable() else json.dumps(key)
-
-
-def _one_line(text: bytes) -> bytes:
-    return msgspec.json.format(text, indent=-1) if b"\n" in text else text
 
 
 def _print(line: bytes) -> None:

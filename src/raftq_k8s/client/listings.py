@@ -10,7 +10,7 @@ from raftq_k8s.client.http import DATA_PATH, HttpRequest, HttpResponse
 from raftq_k8s.client.models import decode
 from raftq_k8s.state.listings import Listing
 
-_PIECE_BYTES = 64 << 10
+_PIECE_BYTES = 256 << 10
 _BETWEEN_KEYS = re.compile(rb'\}(,)"(?:[^"\\]|\\.)*+":\{"revision":')
 """Finds the comma between two keys, and rarely one inside a value."""
 
@@ -25,8 +25,8 @@ class ListingResponse(msgspec.Struct):
     keys: msgspec.Raw
     order: str | None = None
 
-    def items(self) -> Iterator[tuple[str, ListedValue]]:
-        """Yield the keys in order. Raises `InvalidResponse`."""
+    def pieces(self) -> Iterator[dict[str, ListedValue]]:
+        """Yield the keys in order, some thousands at a time. Raises `InvalidResponse`."""
         rest = memoryview(self.keys)[1:-1]
         piece_bytes = _PIECE_BYTES
         while rest:
@@ -39,7 +39,7 @@ class ListingResponse(msgspec.Struct):
                     raise
                 piece_bytes *= 2  # the comma is inside a value, so the brackets do not match
             else:
-                yield from piece.items()
+                yield piece
                 rest = rest[end + 1 :]
                 piece_bytes = _PIECE_BYTES
 

@@ -105,7 +105,8 @@ def test_control_characters_in_keys_are_escaped(raftq):
         ("--order -name --after k/d --limit 2", "cb", "cb"),
     ],
 )
-def test_listing_has_pages(raftq, options, table, as_json):
+def test_listing_has_pages(raftq, monkeypatch, options, table, as_json):
+    monkeypatch.setattr("raftq_k8s.client.listings._PIECE_BYTES", 40)  # two keys
     raftq("data", "replace", '{"k/c": 1, "k/a": 2, "k/d": 3, "k/b": 4, "l": 5}')
     command = "data", "get", "--prefix", "k/", *options.split()
     assert [line.split()[0] for line in raftq(*command)[1].splitlines()] == [f"k/{name}" for name in table]

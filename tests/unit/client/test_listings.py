@@ -15,7 +15,8 @@ MISLEADING = ['},"x":{"revision":', "a},", "\\", '"', "é", ""]
 
 def decoded(body, **fields):
     found = listings.decode_listing(HttpResponse("http://a-0", 200, {}, body), Listing(**fields))
-    return [(key, {"revision": at.revision, "value": json.loads(bytes(at.value))}) for key, at in found.items()]
+    items = (item for piece in found.pieces() for item in piece.items())
+    return [(key, {"revision": at.revision, "value": json.loads(bytes(at.value))}) for key, at in items]
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 40, 300])
@@ -28,15 +29,12 @@ def test_no_key_or_value_is_cut(monkeypatch, piece_bytes):
         assert decoded(json.dumps({"revision": 9, "keys": keys}, separators=(",", ":")).encode()) == list(keys.items())
 
 
-def test_large_listing_is_never_decoded_at_once(monkeypatch):
-    keys = {f"a/{number}": {"revision": number, "value": {"a": {}, "b": 1}} for number in range(10_000)}
+def test_large_listing_is_never_decoded_at_once():
+    keys = {f"a/{number}": {"revision": number, "value": {"a": {}, "b": 1}} for number in range(30_000)}
     body = json.dumps({"revision": 9, "keys": keys}, separators=(",", ":")).encode()
     found = listings.decode_listing(HttpResponse("http://a-0", 200, {}, body), Listing())
-    sizes = []
-    decode = listings.decode
-    monkeypatch.setattr(listings, "decode", lambda text, kind: sizes.append(len(text)) or decode(text, kind))
-    assert [key for key, _ in found.items()] == list(keys)
-    assert max(sizes) < len(body) / 5
+    assert [key for piece in found.pieces() for key in piece] == list(keys)
+    assert max(map(len, found.pieces())) < len(keys) / 5
 
 
 @pytest.mark.parametrize("keys", [b"null", b"[1]", b'{"a":1}', b'{"a":{"revision":1}}'])
