@@ -272,10 +272,11 @@ async def test_listing_does_not_wait_for_costlier_ones(
     http: ClientSession, raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch, slow: str, cheap: str
 ) -> None:
     searched = []
+    ended = asyncio.Event()
 
     def search(keys, listing, revision):
         searched.append(listing.prefix)
-        while "cheap" not in searched:
+        while "cheap" not in searched and not ended.is_set():
             yield b""
 
     async def list_keys(query):
@@ -286,7 +287,10 @@ async def test_listing_does_not_wait_for_costlier_ones(
     await raftq.submit(PutKey("large", b'"' + b"x" * CHUNK_BYTES + b'"'), 1.0)
     running = asyncio.gather(*(list_keys(f"slow{slow}") for _ in range(_MAX_SEARCHES)))
     await until(lambda: searched, "the first search")
-    await list_keys(f"cheap{cheap}")
+    try:
+        await asyncio.wait_for(list_keys(f"cheap{cheap}"), 10)
+    finally:
+        ended.set()
     await running
     assert searched[:2] == ["slow", "cheap"]
 
