@@ -20,7 +20,7 @@ Order: TypeAlias = Literal["name", "-name"]
 """Order of a listing: by the UTF-8 bytes of the keys' names, or the reverse."""
 
 _Match: TypeAlias = tuple[bytes, bytes]
-"""A key's name and its record, both without the prefix."""
+"""A key's name, and the other fields of its record."""
 
 _MAX_PAGE_KEYS: Final = 1024
 """Limit up to which a search keeps the records that it finds. Beyond it, only their addresses are kept."""
@@ -92,25 +92,21 @@ class _SearchByName:
         self._limit = sys.maxsize if listing.limit is None else min(listing.limit, sys.maxsize)
         self._is_page = listing.is_page
         self._is_reversed = listing.order == "-name"
-        self._start = b"\xff" + listing.prefix.encode()
-        self._low = b""
-        self._high = b"\xff"
-        """Without the prefix, the names that can be listed are at least `_low`, and less than `_high`."""
-        if listing.after is not None and listing.after.startswith(listing.prefix):
-            rest = listing.after.removeprefix(listing.prefix).encode()
-            if self._is_reversed:
-                self._high = rest
-            else:
-                self._low = rest + b"\0"
-        elif not listing.includes(listing.prefix):  # all names with the prefix are on the same side of `after`
-            self._limit = 0
+        self._prefix = listing.prefix.encode()
+        self._low = self._prefix
+        self._high = self._prefix + b"\xff"
+        """The names that can be listed are at least `_low`, and less than `_high`."""
+        if listing.after is not None and self._is_reversed:
+            self._high = min(self._high, listing.after.encode())
+        elif listing.after is not None:
+            self._low = max(self._low, listing.after.encode() + b"\0")
 
     def batches(self) -> Iterator[list[KeyItem]]:
-        if self._limit == 0:
+        if self._limit == 0 or self._low >= self._high:
             return
         if self._is_page:
             page: list[_Match] = []
-            yield from self._fill(page, self._limit)
+            yield from self._fill(page)
             matches: Iterator[_Match] = iter(page)
         else:
             runs = []
@@ -118,43 +114,58 @@ class _SearchByName:
                 runs.append(self._read(first, self._sort_run(first)))
                 yield []
             matches = heapq.merge(*runs, reverse=self._is_reversed)
-        records = (record for _, record in islice(matches, self._limit))
-        while batch := list(islice(records, _BATCH_KEYS)):
-            yield self._keys.decode(self._start.join([b"", *batch]))
+        records = (b"\xff%b\xfe%b" % match for match in islice(matches, self._limit))
+        while batch := b"".join(islice(records, _BATCH_KEYS)):
+            yield self._keys.decode(batch)
 
-    def _fill(self, page: list[_Match], limit: int) -> Iterator[list[KeyItem]]:
+    def _fill(self, page: list[_Match]) -> Iterator[list[KeyItem]]:
         """Collect at least the first `limit` matches in `page`, in order. Yield an empty batch now and then."""
         segments = self._keys.segments
-        low, high = self._low, self._high
         # In a scrambled order, the bounds narrow quickly, in whichever order the keys were created.
         firsts = sorted(range(0, len(segments), BATCH_SEGMENTS), key=lambda first: crc32(b"%d" % first))
         for number, first in enumerate(firsts, 1):
-            page += [
-                (name, rest.partition(b"\xff")[0])
-                for rest in b"".join(segments[first : first + BATCH_SEGMENTS]).split(self._start)[1:]
-                if low <= (name := rest.partition(b"\xfe")[0]) < high
-            ]
-            if len(page) >= 2 * limit:
+            page += self._find(b"".join(segments[first : first + BATCH_SEGMENTS]))
+            if len(page) >= 2 * self._limit:
                 page.sort(reverse=self._is_reversed)
-                del page[limit:]
+                del page[self._limit :]
                 last_name, _ = page[-1]
-                low, high = (last_name, high) if self._is_reversed else (low, last_name)
+                if self._is_reversed:
+                    self._low = last_name
+                else:
+                    self._high = last_name
             if number * BATCH_SEGMENTS % _RUN_SEGMENTS == 0:
                 yield []
         page.sort(reverse=self._is_reversed)
 
+    def _find(self, records: bytes) -> Iterator[_Match]:
+        """Yield the matches among the records.
+
+        Cutting out every name would double the time. With NUL in place of FE, whole records compare like their names,
+        so that most are ruled out first. Only a name can contain another NUL, and the rough bound allows for that.
+        """
+        prefix = self._prefix
+        low = self._low.removeprefix(prefix)
+        rough_high = self._high.removeprefix(prefix).partition(b"\0")[0] + b"\1"
+        rests = records.replace(b"\xfe", b"\0").split(b"\xff" + prefix)[1:]
+        for near in [rest for rest in rests if rest < rough_high and rest >= low]:
+            name, value, revision = (prefix + near.partition(b"\xff")[0]).rsplit(b"\0", 2)
+            if self._low <= name < self._high:
+                yield name, value + b"\xfe" + revision
+
     def _sort_run(self, first: int) -> "array[int]":
         """Return the addresses of the matches in the run that starts at the segment `first`, in the listing's order."""
-        low, high = self._low, self._high
+        start, low, high = b"\xff" + self._prefix, self._low, self._high
         addresses = {
             name: number << 16 | position
             for number, segment in enumerate(self._keys.segments[first : first + _RUN_SEGMENTS])
-            for position, rest in enumerate(segment.split(self._start))
-            if position and low <= (name := rest.partition(b"\xfe")[0]) < high
+            if start in segment
+            for position, record in enumerate(segment.split(b"\xff"))
+            if position and low <= (name := record.partition(b"\xfe")[0]) < high
         }
         return array("I", map(addresses.__getitem__, sorted(addresses, reverse=self._is_reversed)))
 
     def _read(self, first: int, addresses: Iterable[int]) -> Iterator[_Match]:
         for address in addresses:
-            rest = self._keys.segments[first + (address >> 16)].split(self._start)[address & 0xFFFF]
-            yield rest.partition(b"\xfe")[0], rest.partition(b"\xff")[0]
+            record = self._keys.segments[first + (address >> 16)].split(b"\xff")[address & 0xFFFF]
+            name, _, fields = record.partition(b"\xfe")
+            yield name, fields
