@@ -6,7 +6,7 @@
 #
 # `COMMIT` is optional, and is only displayed, for example by `raftq --version`. `PYTHON_IMAGE` selects another base
 # image, which needs Python 3.11 or later.
-ARG PYTHON_IMAGE=python:3.13-slim
+ARG PYTHON_IMAGE=python:3.15-slim
 
 FROM ${PYTHON_IMAGE} AS launcher
 WORKDIR /build

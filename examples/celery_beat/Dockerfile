@@ -1,5 +1,5 @@
 ARG RAFTQ_IMAGE=localhost/raftq:0.15.0
-ARG PYTHON_IMAGE=python:3.13-slim
+ARG PYTHON_IMAGE=python:3.15-slim
 FROM ${RAFTQ_IMAGE} AS raftq
 
 FROM ${PYTHON_IMAGE}
