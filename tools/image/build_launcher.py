@@ -24,7 +24,8 @@ def main(folder: Path) -> None:
     folder.mkdir(exist_ok=True)
     if (machine := platform.machine()) in MACHINES:
         # Without a target, Zig may use instructions that only this machine's processor has.
-        compile_launcher(folder / "raftq", sys.executable, "-m", "ziglang", "cc", f"--target={machine}-linux-none")
+        target = f"--target={machine}-linux-none"
+        compile_launcher(folder / "raftq", sys.executable, "-m", "ziglang", "cc", "-std=c23", target)
 
 
 if __name__ == "__main__":
