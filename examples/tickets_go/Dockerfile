@@ -1,5 +1,5 @@
 # The seller is one static program. It needs no file of raftq, and no base image.
-ARG GO_IMAGE=docker.io/library/golang:1.26
+ARG GO_IMAGE=docker.io/library/golang:1.27
 FROM ${GO_IMAGE} AS build
 WORKDIR /src
 COPY go.mod *.go ./

@@ -309,11 +309,9 @@ func TestGoroutinesOfAFunctionCanShareItsTx(t *testing.T) {
 		var running sync.WaitGroup
 		for i := range maxItems {
 			wanted[fmt.Sprint(i)] = "1"
-			running.Add(1)
-			go func() {
-				defer running.Done()
+			running.Go(func() {
 				_ = add(fmt.Sprint(i), 1)(tx)
-			}()
+			})
 		}
 		running.Wait()
 		return nil

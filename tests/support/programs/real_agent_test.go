@@ -267,11 +267,9 @@ func playRound(t *testing.T, seed uint64) {
 	startRival := func() {
 		c := rivals[0]
 		rivals = rivals[1:]
-		running.Add(1)
-		go func() {
-			defer running.Done()
+		running.Go(func() {
 			c.outcome = transact(context.Background(), s.rival, c.decide)
-		}()
+		})
 	}
 	s.before = func(*http.Request) *http.Response {
 		if len(rivals) > 0 && random.IntN(5) == 0 {
