@@ -48,7 +48,7 @@ test-all: .venv/dev.stamp ## also run the slow tests, and those that need Helm o
 test-extended: .venv/dev.stamp ## run only what test-all adds to test
 	@.ci/lint-beside '$(LINT_MACOS)' $(PYTEST_PARALLEL) --suite=extended $(ARGS)
 
-tools: $(CREATED) ## install Helm 4, Helm 3, kubectl, Traefik and Go from conda-forge into .venv (needs micromamba, mamba or conda)
+tools: $(CREATED) ## install Helm 4, Helm 3, kubectl and Traefik from conda-forge into .venv (needs micromamba, mamba or conda)
 	@.ci/install-tools
 
 soak: .venv/dev.stamp ## search for new bugs with long tests, the simulator, and random faults in real agents (MINUTES=10)

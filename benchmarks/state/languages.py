@@ -41,7 +41,7 @@ def main() -> None:
     if options.turns < 2:
         parser.error("--turns must be at least 2")
     if not GO.is_met:
-        parser.error("Go is not installed: run make tools")
+        parser.error(GO.reason)
     try:
         print("\n".join(asyncio.run(_measure(options.turns))))
     except KeyboardInterrupt:

@@ -1,6 +1,7 @@
 """Installs the cluster's programs. Debian and conda-forge have all of them except the NetworkPolicy controller."""
 
 import hashlib
+import os
 import shutil
 import tempfile
 from collections.abc import Sequence
@@ -18,7 +19,6 @@ CONDA_PACKAGES = (
     "crane=0.21",
     "traefik=3",
 )
-_GO = "go-nocgo=1.26"
 _INSTALLED = PROGRAMS.parent / "packages.txt"
 
 SOURCE = Path(__file__).parent / "policies"
@@ -37,7 +37,7 @@ def conda() -> str | None:
     return shutil.which("micromamba") or shutil.which("mamba") or shutil.which("conda")
 
 
-def _create_environment(prefix: Path, *packages: str) -> None:
+def create_environment(prefix: Path, *packages: str) -> None:
     if (program := conda()) is None:
         raise Failure(f"installing {packages[0]} needs micromamba, mamba or conda on the PATH")
     shutil.rmtree(prefix, ignore_errors=True)
@@ -52,7 +52,7 @@ def install_conda_packages() -> None:
     if has_conda_packages():
         return
     say("downloading Kubernetes from conda-forge")
-    _create_environment(PROGRAMS.parent, *CONDA_PACKAGES)
+    create_environment(PROGRAMS.parent, *CONDA_PACKAGES)
     CLIENTS.mkdir(exist_ok=True)
     for name in ("kubectl", "helm", "traefik"):
         (CLIENTS / name).unlink(missing_ok=True)
@@ -87,10 +87,9 @@ def install_policies() -> None:
 
 def _build(program: Path) -> None:
     say("building the NetworkPolicy controller, which takes about 2 minutes on two cores")
-    go = program.with_name("go")
-    _create_environment(go, _GO)
-    variables = {"CGO_ENABLED": "0", "GOTOOLCHAIN": "local", "GOROOT": "", "GOCACHE": f"{go}/cache"}
-    variables |= {"GOMODCACHE": f"{go}/mod", "GOGC": "400"}
+    caches = {"GOCACHE": f"{program.parent}/cache", "GOMODCACHE": f"{program.parent}/mod"}
+    # The user's PATH selects the Go that `requirements` has checked.
+    variables = {"CGO_ENABLED": "0", "GOTOOLCHAIN": "local", "GOGC": "400", "PATH": os.environ["PATH"], **caches}
     # The tests need no fast controller, and optimizing it would make the build slower.
     options = "-trimpath", "-buildvcs=false", "-modcacherw", "-ldflags=-s -w", "-gcflags=all=-N -l -dwarf=false"
-    sh(go / "bin/go", "build", *options, "-o", program, ".", cwd=SOURCE, env=variables)
+    sh("go", "build", *options, "-o", program, ".", cwd=SOURCE, env=variables)

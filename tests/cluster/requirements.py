@@ -10,6 +10,7 @@ from pathlib import Path
 from tests.cluster import cgroups, host, images, programs
 from tests.cluster.layout import BRIDGE, HOME, NODES
 from tests.cluster.shell import PATH
+from tests.support.go_version import GO_VERSION, has_go
 
 _ELSEWHERE = 'use a virtual machine, or kind (see "Cluster tests" in tests/README.md)'
 _SOCKET_PATH_MAX = 100
@@ -35,8 +36,10 @@ def obstacles() -> list[str]:
         return found
     if not os.access(cgroups.ROOT, os.W_OK):
         found.append(f"{cgroups.ROOT} is read-only, as in an unprivileged container: {_ELSEWHERE}")
-    if programs.conda() is None and not programs.has_conda_packages():
-        found.append("it needs micromamba, mamba or conda on the PATH, to install Kubernetes from conda-forge")
+    if programs.conda() is None and not (programs.has_conda_packages() and images.PYTHON_ARCHIVE.exists()):
+        found.append("it needs micromamba, mamba or conda on the PATH, to get Kubernetes and Python from conda-forge")
+    if not programs.has_policies() and not has_go():
+        found.append(f"it needs Go {GO_VERSION} or later on the PATH: install it from https://go.dev/dl/")
     longest = max(len(bytes(node.socket)) for node in NODES.values())
     if longest > _SOCKET_PATH_MAX or not str(HOME).isascii() or any(each in str(HOME) for each in " \t\"'\\:,"):
         found.append(f"containerd cannot use the folder {HOME}: set TEST_CLUSTER_HOME to a short path without spaces")
@@ -70,9 +73,9 @@ def plan(starts: bool) -> str:
     if not programs.has_conda_packages():
         kept.append(f"Download from conda-forge: {', '.join(programs.CONDA_PACKAGES)}.")
     if not programs.has_policies():
-        kept.append("Download Go and Go modules, and build the NetworkPolicy controller.")
+        kept.append("Download Go modules, and build the NetworkPolicy controller.")
     if not images.PYTHON_ARCHIVE.exists():
-        kept.append("Build a Python base image from Debian's packages.")
+        kept.append("Build a Python base image from Debian's packages and conda-forge's Python.")
     undone = [
         f"Create the bridge {BRIDGE}, four network namespaces, and routes to 198.18.0.0/15. All firewall rules stay "
         "inside the namespaces.",

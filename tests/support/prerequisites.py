@@ -18,6 +18,7 @@ from typing import ClassVar
 import pytest
 
 from tests.support import processes
+from tests.support.go_version import GO_VERSION, has_go
 
 # `make tools` links its programs into the virtual environment, which need not be activated.
 os.environ["PATH"] = os.pathsep.join((str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath)))
@@ -81,9 +82,9 @@ HELM_3 = Prerequisite("helm3 (Helm 3, to compare it with Helm 4) is not installe
 KUBECTL = Prerequisite("kubectl is not installed", _MAKE_TOOLS, _on_path("kubectl"))
 TRAEFIK = Prerequisite("traefik is not installed", _MAKE_TOOLS, _on_path("traefik"))
 GO = Prerequisite(
-    "Go 1.22 or later is not installed",
-    _MAKE_TOOLS,
-    lambda: shutil.which("gofmt") and _succeeds("go", "list", "math/rand/v2"),  # a package that is new in Go 1.22
+    f"Go {GO_VERSION} or later is not installed",
+    "install it from https://go.dev/dl/, and put go and gofmt first on the PATH",
+    lambda: shutil.which("gofmt") and has_go(),
 )
 WSGI_PACKAGES = Path(sys.prefix, "tools", "wsgi")
 GUNICORN = Prerequisite("gunicorn, Flask and Django are not installed", _MAKE_TOOLS, WSGI_PACKAGES.exists)

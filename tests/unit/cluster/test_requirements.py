@@ -22,6 +22,8 @@ def started(tmp_path, monkeypatch):
     monkeypatch.setattr(cgroups, "ROOT", tmp_path)
     monkeypatch.setattr(programs, "conda", lambda: "micromamba")
     monkeypatch.setattr(programs, "has_conda_packages", lambda: False)
+    monkeypatch.setattr(programs, "has_policies", lambda: False)
+    monkeypatch.setattr(requirements, "has_go", lambda: True)
     monkeypatch.setattr(requirements, "BRIDGE", "absent0")
     monkeypatch.setattr(requirements, "HOME", tmp_path / "home")
     monkeypatch.setattr(host, "may_have_cluster", lambda: False)
@@ -52,6 +54,7 @@ def test_plan_names_what_is_installed_and_changed(started, capsys):
         (platform, "system", lambda: "Darwin", "Darwin"),
         (platform, "machine", lambda: "aarch64", "aarch64"),
         (programs, "conda", lambda: None, "micromamba"),
+        (requirements, "has_go", lambda: False, "Go 1.27"),
         (requirements, "HOME", Path("/my files"), "TEST_CLUSTER_HOME"),
         (requirements, "BRIDGE", "lo", "bridge lo"),
     ],
