@@ -5,14 +5,23 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from tests.cluster.images import PYTHON_ARCHIVE, PYTHON_IMAGE, buildah, debian_mirror, export, import_archive
+from tests.cluster.images import (
+    PYTHON_ARCHIVE,
+    PYTHON_IMAGE,
+    PYTHON_VERSION,
+    buildah,
+    debian_mirror,
+    export,
+    import_archive,
+)
 from tests.cluster.layout import HOME, IMAGES
+from tests.cluster.programs import create_environment
 from tests.cluster.shell import PATH, say, sh, wait, write
 
 PAUSE_IMAGE, _PAUSE_ARCHIVE = "localhost/pause:1", IMAGES / "pause.tar"
 _STORE, _STORE_IS_COMPLETE = IMAGES / "store", IMAGES / "store-is-complete"
 _UNNEEDED = """
-    debootstrap etc/apt/sources.list etc/hostname etc/resolv.conf usr/lib/python3*/EXTERNALLY-MANAGED usr/share/doc/*
+    debootstrap etc/apt/sources.list etc/hostname etc/resolv.conf usr/local/**/__pycache__ usr/share/doc/*
     usr/share/info/* usr/share/locale/* usr/share/man/* var/cache/apt/*.bin var/cache/apt/archives/*.deb
     var/cache/debconf/*-old var/lib/apt/lists/*_* var/lib/dpkg/*-old var/log/*.log var/log/apt/*
 """
@@ -40,20 +49,30 @@ def _commit(root: Path, name: str, archive: Path, *settings: str) -> None:
 
 
 def _build_python() -> None:
-    """Build a stand-in for the official Python image: Debian 13 with its Python 3.13 and pip."""
+    """Build a stand-in for the official Python image: Debian 13, with Python and pip in /usr/local."""
     say("building the Python base image, which takes about a minute")
     with tempfile.TemporaryDirectory(dir=HOME) as folder:
-        root, packages = Path(folder, "root"), "python3,python3-venv,python3-pip,ca-certificates"
+        root, packages = Path(folder, "root"), "ca-certificates,libffi8,libsqlite3-0,netbase"
         # In a mount namespace of its own, an interrupted debootstrap leaves no /proc or /sys mounted in the folder.
         sh(
             *("unshare", "--mount", "debootstrap", "--variant=minbase", f"--include={packages}"),
             *("trixie", root, debian_mirror()),
         )
+        _add_python(root, Path(folder, "python"))
         sh("rm", "--recursive", "--force", *(path for pattern in _UNNEEDED.split() for path in root.glob(pattern)))
-        for link in ("usr/bin/python", "usr/local/bin/python", "usr/local/bin/python3"):
-            (root / link).symlink_to("/usr/bin/python3")
         path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
         _commit(root, PYTHON_IMAGE, PYTHON_ARCHIVE, f"--env=PATH={path}", "--env=LANG=C.UTF-8", "--cmd=python3")
+
+
+def _add_python(root: Path, prefix: Path) -> None:
+    """Install conda-forge's Python in `prefix`, and copy it to /usr/local of the image."""
+    # As in the official image, Python uses Debian's OpenSSL, SQLite and other libraries. Debian has no libmpdec, and
+    # its libexpat is too old.
+    create_environment(prefix, f"python={PYTHON_VERSION}", "pip", "libexpat", "libmpdec", "tzdata", "--no-deps")
+    files_with_prefix = sh("grep", "--recursive", "--files-with-matches", "-I", "--fixed-strings", prefix, prefix)
+    for file in map(Path, files_with_prefix.splitlines()):
+        file.write_bytes(file.read_bytes().replace(bytes(prefix), b"/usr/local"))
+    sh("cp", "--archive", *(prefix / name for name in ("bin", "include", "lib", "share")), root / "usr/local")
 
 
 def _fill_store() -> None:

@@ -11,7 +11,9 @@ from tests.cluster.components import Component
 from tests.cluster.layout import CONF, HOME, HOST_IP, IMAGES, NODES, PROGRAMS
 from tests.cluster.shell import PATH, Failure, is_listening, lock, sh, together, wait, write
 
-PYTHON_IMAGE, PYTHON_ARCHIVE = "localhost/python:3.13", IMAGES / "python.tar"
+PYTHON_VERSION = "3.15"
+PYTHON_IMAGE = f"localhost/python:{PYTHON_VERSION}"
+PYTHON_ARCHIVE = IMAGES / f"python-{PYTHON_VERSION}.tar"
 REGISTRY_HOSTS = CONF / "registries"
 _REGISTRY_PORT = 5000
 _REGISTRY = f"{HOST_IP}:{_REGISTRY_PORT}"
