@@ -1,6 +1,7 @@
 """Measures how soon a Kubernetes Lease gets a new holder after a crash, with and without the agents releasing it.
 
-The test programs in `lease_clients/` use the real client libraries. Building them requires Go, Maven and a JDK.
+The test programs in `lease_clients/` use the real client libraries. Building them requires Go 1.27, Maven 3.10
+and JDK 25.
 """
 
 import json
@@ -54,8 +55,8 @@ def build_clients(faults: Faults) -> str:
         for command in (
             "go build -o candidate .",
             "mvn --quiet --batch-mode dependency:copy-dependencies -DoutputDirectory=jars",
-            "javac -cp jars/* Candidate.java",
-            "jlink --add-modules java.se,jdk.crypto.ec,jdk.unsupported --output java",
+            "javac --release 25 -cp jars/* Candidate.java",
+            "jlink --add-modules java.se,jdk.unsupported --output java",
         ):
             subprocess.run(command.split(), cwd=folder, env=os.environ | {"CGO_ENABLED": "0"}, check=True)
         return faults.build(folder, "raftq-lease-clients:1")

@@ -4,6 +4,9 @@
   <groupId>raftq</groupId>
   <artifactId>candidate</artifactId>
   <version>1</version>
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>io.fabric8</groupId>
