@@ -23,5 +23,5 @@ repos:
         name: zizmor
         entry: zizmor --offline
         language: python
-        additional_dependencies: [zizmor==1.33.1]
+        additional_dependencies: [zizmor==1.34.0]
         files: ^\.github/workflows/

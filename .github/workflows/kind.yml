@@ -34,7 +34,7 @@ jobs:
           fetch-depth: 0 # the upgrade tests build the image of the latest release
       - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: .ci/prepare-ubuntu
       - run: .ci/kind-up
       - run: make tools "$TARGET" PYTHON=python

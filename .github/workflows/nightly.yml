@@ -30,7 +30,11 @@ jobs:
           fetch-depth: 0 # the compatibility tests run released programs
       - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
         with:
-          python-version: "3.13"
+          python-version: "3.15"
+      - uses: actions/setup-go@d8cbb8045d7f43706b9177cceb36c1f91a6644d5 # v7.1.0
+        with:
+          go-version: "1.27"
+          cache: false
       - run: .ci/prepare-ubuntu
       - run: chromium --version # without it, the long tests of the web UI would be skipped
       - run: make tools soak PYTHON=python MINUTES=30 # includes the long tests and the simulator's mutations
@@ -48,6 +52,10 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0
+      - uses: actions/setup-go@d8cbb8045d7f43706b9177cceb36c1f91a6644d5 # v7.1.0
+        with:
+          go-version: "1.27"
+          cache: false
       - name: Run all cluster tests and soak tests
         run: |
           make cluster-up

@@ -30,6 +30,10 @@ jobs:
       - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
         with:
           python-version: ${{ matrix.python }}
+      - uses: actions/setup-go@d8cbb8045d7f43706b9177cceb36c1f91a6644d5 # v7.1.0
+        with:
+          go-version: "1.27"
+          cache: false
       - run: .ci/prepare-ubuntu
       - run: make tools test-all PYTHON=python ARGS=--long # `make tools` uses the runner's conda
 
@@ -44,7 +48,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: make coverage PYTHON=python
       - run: .venv/bin/python -m simulator --mutations
 
