@@ -363,10 +363,11 @@ async def test_folder_for_other_images_speaks_tls(other_image, tls_agent, tmp_pa
 
 
 @needs_root
-async def test_folder_for_other_images_is_smaller_than_25_mb(other_image):
-    """The interpreter counts as 7 MB, as in the image, because this machine's may contain debug information."""
-    files = [file for file in (other_image / "raftq").rglob("*") if not file.name.startswith(("libpython", "python3"))]
-    assert 7_000_000 + sum(file.stat().st_size for file in files if file.is_file()) < 25_000_000
+async def test_folder_for_other_images_is_smaller_than_25_mb(other_image, tmp_path):
+    """The binaries count without symbols, as in the image, because this machine's may contain debug information."""
+    folder = shutil.copytree(other_image / "raftq", tmp_path / "raftq")
+    processes.run(["strip", folder / "bin/python3", *folder.rglob("*.so*")], check=True)
+    assert sum(file.stat().st_size for file in folder.rglob("*") if file.is_file()) < 25_000_000
 
 
 @needs_root

@@ -44,11 +44,13 @@ LATER = (
     "traceback",
 )
 """Modules that Python imports on demand, and that importing `PROGRAMS` therefore does not reveal."""
-OMITTED = ("_hashlib", "bz2", "lzma", "zlib")
+OMITTED = ("_hashlib", "bz2", "compression.zstd", "lzma", "zlib")
 """Optional modules that `raftq run` does not need. `_hashlib` would load OpenSSL into wrappers that use no TLS."""
 _FIND_MODULES = f"""
 import sys
 sys.modules |= dict.fromkeys({OMITTED})
+if sys.version_info >= (3, 15):
+    sys.set_lazy_imports_filter(lambda *_: False)  # otherwise, modules that are imported lazily would be left out
 from importlib import import_module
 for name in {(*PROGRAMS, *LATER)}:
     import_module(name)
@@ -72,42 +74,47 @@ def main(folder: Path) -> None:
     library, programs = folder / "lib" / version, folder / "bin"
     for each in (library / "lib-dynload", programs):
         each.mkdir(parents=True)
-    binaries = [_copy(Path(sys.executable).resolve(), programs / "python3")]
+    interpreter = Path(sys.executable).resolve()
+    binaries = {interpreter: _copy(interpreter, programs / "python3")}
     found = subprocess.run([sys.executable, "-I", "-c", _FIND_MODULES], stdout=subprocess.PIPE, text=True, check=True)
     for name, file in (line.split("\t") for line in found.stdout.splitlines()):
-        binaries += _add_module(name, Path(file), library)
+        binaries |= _add_module(name, Path(file), library)
     _add_libraries(binaries, folder / "lib")
     for each in (programs / "raftq", folder / "raftq"):
         each.write_text(_SCRIPT)
         each.chmod(0o755)
 
 
-def _add_module(name: str, file: Path, library: Path) -> list[Path]:
-    """Add a module to `library`. Return a list with the copy of an extension module, or an empty list for bytecode."""
+def _add_module(name: str, file: Path, library: Path) -> dict[Path, Path]:
+    """Add a module to `library`. Return the copy of an extension module by its original, or nothing for bytecode."""
     if file.suffix == ".so":
-        return [_copy(file, library / "lib-dynload" / file.name)]
+        return {file: _copy(file, library / "lib-dynload" / file.name)}
     target = library / name.replace(".", "/")  # raftq too, because the site-packages path varies by distribution
     target = target / "__init__.pyc" if file.name == "__init__.py" else target.with_name(target.name + ".pyc")
     target.parent.mkdir(parents=True, exist_ok=True)
     source = f"{PLACE / target.relative_to(library.parents[1])}".removesuffix("c")  # as it is shown in a traceback
     py_compile.compile(str(file), str(target), source, doraise=True, invalidation_mode=_UNCHECKED)
-    return []
+    return {}
 
 
 _UNCHECKED = py_compile.PycInvalidationMode.UNCHECKED_HASH
 
 
-def _add_libraries(binaries: list[Path], folder: Path) -> None:
-    """Copy the loader and all shared libraries, and patch the binaries to use the copies."""
+def _add_libraries(binaries: dict[Path, Path], folder: Path) -> None:
+    """Copy the loader and the original binaries' shared libraries, and patch the binaries' copies to use them.
+
+    The interpreter comes first. Only an original finds the libraries that it names by a relative path.
+    """
     needed = "\n".join(
         subprocess.run(["ldd", each], stdout=subprocess.PIPE, text=True, check=True).stdout for each in binaries
     )
     paths = {Path(path) for path in re.findall(r"(/\S+) \(0x", needed)}
     libraries = {path.name: _copy(path.resolve(), folder / path.name) for path in paths}
     loader = next(name for name in libraries if name.startswith("ld-"))
-    subprocess.run(["patchelf", "--set-interpreter", PLACE / "lib" / loader, binaries[0]], check=True)
+    copies = list(binaries.values())
+    subprocess.run(["patchelf", "--set-interpreter", PLACE / "lib" / loader, copies[0]], check=True)
     del libraries[loader]
-    for each in (*binaries, *libraries.values()):
+    for each in (*copies, *libraries.values()):
         subprocess.run(["patchelf", "--force-rpath", "--set-rpath", PLACE / "lib", each], check=True)
 
 
