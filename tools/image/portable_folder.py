@@ -35,6 +35,7 @@ LATER = (
     "encodings.utf_32_be",
     "encodings.utf_32_le",
     "fcntl",
+    "logging",
     "raftq_k8s.run.agent_tls",
     "raftq_k8s.run.exec_probe",
     "raftq_k8s.util.tls_context",
