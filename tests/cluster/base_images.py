@@ -72,6 +72,8 @@ def _add_python(root: Path, prefix: Path) -> None:
     files_with_prefix = sh("grep", "--recursive", "--files-with-matches", "-I", "--fixed-strings", prefix, prefix)
     for file in map(Path, files_with_prefix.splitlines()):
         file.write_bytes(file.read_bytes().replace(bytes(prefix), b"/usr/local"))
+    binaries = prefix / f"bin/python{PYTHON_VERSION}", *prefix.glob("lib/python*/lib-dynload/*.so")
+    sh("strip", *binaries)  # the symbols would add about 90 MB to each raftq image
     sh("cp", "--archive", *(prefix / name for name in ("bin", "include", "lib", "share")), root / "usr/local")
 
 

@@ -58,6 +58,7 @@ def missing_packages() -> list[str]:
         "ip": "iproute2",
         "nsenter": "util-linux",
         "ctr": "containerd",
+        "strip": "binutils",
         **{name: name for name in ("buildah", "catatonit", "debootstrap", "ipset", "iptables", "openssl", "runc")},
     }
     return sorted(package for program, package in providers.items() if shutil.which(program, path=PATH) is None)
