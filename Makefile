@@ -114,11 +114,11 @@ soak-redis: .venv/dev.stamp ## test the replicated Redis example under 100 singl
 	.venv/bin/python -m tests.soak.soak_redis $(ARGS)
 
 soak-programs: .venv/dev.stamp ## test singletons under 1,000 faults on the fault-injecting cluster (25 minutes)
-## use after you change features/singletons/, features/lease.py or run/
+## use after you change features/singletons/, features/lease.py or wrapper/
 	.venv/bin/python -m tests.soak.soak_programs $(ARGS)
 
 soak-lead: .venv/dev.stamp ## test the FastAPI example's twelve workers under 200 faults on the fault-injecting cluster (20 minutes)
-## use after you change Client.lead or run/
+## use after you change Client.lead or wrapper/
 	.venv/bin/python -m tests.soak.soak_lead $(ARGS)
 
 soak-services: .venv/dev.stamp ## test leader Services under random faults on the fault-injecting cluster (MINUTES=10)

@@ -36,13 +36,13 @@ from raftq_k8s.cli.common.output import Panel
 from raftq_k8s.cli.help_page import summary
 from raftq_k8s.config.loader import SettingInfo, all_settings
 from raftq_k8s.config.settings import SECTIONS
+from raftq_k8s.controllers.handover.decision import StayReason
 from raftq_k8s.features.leader_services import reason as service_reason
 from raftq_k8s.features.leases.proof import REASONS as LEASE_REASONS
-from raftq_k8s.handover.decision import StayReason
-from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.proxy.forwarder import DropReason
-from raftq_k8s.run import command as wrapper
+from raftq_k8s.status.change_reasons import CHANGE_REASONS
 from raftq_k8s.util.run_options import RUN_OPTIONS
+from raftq_k8s.wrapper import command as wrapper
 from simulator.faults import FAULT_KINDS, SCRIPTED_KINDS
 from simulator.invariants import Invariant
 from tools.grafana.dashboards import DASHBOARDS, dashboard_json

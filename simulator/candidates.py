@@ -26,9 +26,9 @@ from raftq_k8s.features.singletons.coordinator import (
     SingletonCandidate,
 )
 from raftq_k8s.raft.types import Instant, Milliseconds
-from raftq_k8s.run.election_client import CandidateState, ElectionRequest
-from raftq_k8s.run.watchdog_state import Order, WatchdogState
 from raftq_k8s.state.elections import ElectionTable
+from raftq_k8s.wrapper.election_client import CandidateState, ElectionRequest
+from raftq_k8s.wrapper.watchdog_state import Order, WatchdogState
 
 ELECTION: Final = "shop/orders"
 LEASE: Final = 5000

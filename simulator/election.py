@@ -11,8 +11,8 @@ from raftq_k8s.features.singletons.coordinator import ElectionProposal
 from raftq_k8s.node.transport import ProposalOutcome, ProposalRejected, ProposalUnknown
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.types import Milliseconds
-from raftq_k8s.run.election_client import ElectionRequest
 from raftq_k8s.state.elections import ElectionTable
+from raftq_k8s.wrapper.election_client import ElectionRequest
 from simulator.candidates import Answer, SimulatedContainer, SimulatedCoordinator
 from simulator.clients import SimulatedClients
 from simulator.determinism import EventRecorder, SimulationRng

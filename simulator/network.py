@@ -236,7 +236,7 @@ class SimulatedNetwork:
             end.waiting.append(frame)
 
     def _repeat_hello(self, end: ConnectionEnd) -> None:
-        """Answer a peer that asks whether this disk is still full. This models `eventbus/transport.py`."""
+        """Answer a peer that asks whether this disk is still full. This models `node/events/transport.py`."""
         if end.machine.frozen:
             self._events.after(end.machine.config.minimum_election_timeout, self._repeat_hello, end)
         elif end.open and end.boot == end.machine.boot:

@@ -20,7 +20,7 @@ from benchmarks.shared.disruptions import Disruption, Fault
 from benchmarks.shared.figures import Figure, figure
 from benchmarks.shared.progress import say
 from benchmarks.shared.stage import Stage
-from raftq_k8s.handover.peer_health import HANDOVERS_HEADER
+from raftq_k8s.controllers.handover.peer_health import HANDOVERS_HEADER
 from tests.support import timeouts
 from tests.support.cluster import images
 from tests.support.cluster.cluster_access import Access, Image, Place

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from deploy.install.cluster import Context, Object, Unanswered
 from deploy.install.helm_upgrade import node_proxies
-from raftq_k8s.cli.doctor.release.network import (
+from raftq_k8s.cli.doctor.installation.network import (
     EGRESS_VALUE,
     GUIDE,
     Network,

@@ -7,11 +7,12 @@ The main uses, in the order in which they happen:
 - `raft/` elects the leader, and `node/` runs it. `storage/sqlite.py` stores the term, vote and log on the volume.
 - `controllers/routing/label.py` labels the leader's pod `role=leader`, and `proxy/` forwards its connections.
 - `state/` applies the log to the replicated document, which `api/data.py` serves and `client/` reads and writes.
-- `handover/` moves the leadership away from a pod that shuts down or cannot serve.
-- `api/metrics.py` exports the term, the role and other metrics. `verdict/` judges whether traffic reaches the leader.
+- `controllers/handover/` moves the leadership away from a pod that shuts down or cannot serve.
+- `api/metrics.py` exports the term, the role and other metrics. `status/verdict/` judges whether traffic reaches the
+  leader.
 - `agent/agent.py` assembles all of this, and `cli/` is the command line.
 
-`features/`, `run/` and `cli/adopt/` are optional features.
+`features/`, `wrapper/`, `client/lead/` and `cli/optional/` are optional features.
 
 The names in `__all__`, here and in `raftq_k8s.client`, are public. Everything else is internal: see
 `docs/optional/library.md`.

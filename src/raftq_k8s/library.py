@@ -3,8 +3,6 @@
 The package loads this module only when a program first uses one of these names.
 """
 
-from raftq_k8s.eventbus.bus import RaftEvent as RaftEvent
-from raftq_k8s.eventbus.bus import RaftNode as RaftNode
 from raftq_k8s.node.config import PersistAgent as PersistAgent
 from raftq_k8s.node.config import RaftqOptions as RaftqOptions
 from raftq_k8s.node.errors import BadMessage as BadMessage
@@ -23,6 +21,8 @@ from raftq_k8s.node.errors import TransferFailed as TransferFailed
 from raftq_k8s.node.errors import UnknownEvent as UnknownEvent
 from raftq_k8s.node.errors import VolumeFull as VolumeFull
 from raftq_k8s.node.errors import WriteRejected as WriteRejected
+from raftq_k8s.node.events.bus import RaftEvent as RaftEvent
+from raftq_k8s.node.events.bus import RaftNode as RaftNode
 from raftq_k8s.node.raftq import Raftq as Raftq
 from raftq_k8s.node.status import Failover as Failover
 from raftq_k8s.node.status import MemberStatus as MemberStatus

@@ -8,7 +8,7 @@ import pytest
 
 from raftq_k8s.api.ui import describe_view
 from raftq_k8s.controllers.pods.outages import OutageHistory
-from raftq_k8s.verdict.facts import ClusterView
+from raftq_k8s.status.verdict.facts import ClusterView
 from tests.support.agents.browser_cluster import page_of
 from tests.support.prerequisites import CHROMIUM
 

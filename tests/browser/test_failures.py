@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from raftq_k8s.models.change_reasons import CHANGE_REASONS
+from raftq_k8s.status.change_reasons import CHANGE_REASONS
 from tests.browser.page_parts import MARKS, card, change, expect, is_away, is_live, leader_and_follower, pretend_cluster
 from tests.support.agents.browser_cluster import page_of
 

@@ -9,9 +9,9 @@ import pytest
 from raftq_k8s.cli.status import describe_document
 from raftq_k8s.controllers.pods.outages import OutageHistory
 from raftq_k8s.features.lease import LONGEST_LEASE
-from raftq_k8s.models.change_reasons import CHANGE_REASONS
-from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.node.status import TransferCause
+from raftq_k8s.status.change_reasons import CHANGE_REASONS
+from raftq_k8s.status.document_size import DocumentSize
 from tests.browser.page_parts import (
     MARKS,
     card,

@@ -5,10 +5,10 @@ import socket
 
 import pytest
 
-from raftq_k8s.handover import listener_watch, listeners
-from raftq_k8s.handover.listeners import NEW_LEADER_S
+from raftq_k8s.controllers.handover import listener_watch, listeners
+from raftq_k8s.controllers.handover.listeners import NEW_LEADER_S
 from raftq_k8s.kube.errors import KubeUnreachable
-from raftq_k8s.models.change_reasons import describe_change
+from raftq_k8s.status.change_reasons import describe_change
 from tests.support.agents.listening_pods import ADDRESSES, ListeningPods
 from tests.support.agents.three_agents import PODS, three_agents
 from tests.support.waiting import until

@@ -10,14 +10,14 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
-from raftq_k8s.cli.adopt.connection import connect
-from raftq_k8s.cli.adopt.injection import AdoptedProgram, AgentsInfo, wrapper_patch
-from raftq_k8s.cli.adopt.patches import merge
+from raftq_k8s.cli.kubeconfig.client import RemoteClient
+from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
+from raftq_k8s.cli.optional.adopt.agents_ca import ConfigMapKey
+from raftq_k8s.cli.optional.adopt.connection import connect
+from raftq_k8s.cli.optional.adopt.injection import AdoptedProgram, AgentsInfo, wrapper_patch
+from raftq_k8s.cli.optional.adopt.patches import merge
 from raftq_k8s.client import Client
 from raftq_k8s.controllers import generated_ca
-from raftq_k8s.kube.remote.client import RemoteClient
-from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 from tests.support.agents.agent_process import run_command
 from tests.support.agents.labelled_cluster import create_pods
 from tests.support.agents.patient_cluster import PatientCluster

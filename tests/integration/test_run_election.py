@@ -16,9 +16,9 @@ import pytest_asyncio
 
 from raftq_k8s.cli.demo import local_cluster
 from raftq_k8s.cli.demo.local_cluster import free_ports
-from raftq_k8s.run.probes import INTERVAL_S, TRIES
-from raftq_k8s.run.termination_log import named_start
 from raftq_k8s.util.boottime import boottime
+from raftq_k8s.wrapper.probes import INTERVAL_S, TRIES
+from raftq_k8s.wrapper.termination_log import named_start
 from tests.support import processes
 from tests.support.agents.kubelet_container import prefix
 from tests.support.agents.patient_cluster import PatientCluster

@@ -9,8 +9,8 @@ import aiohttp
 import pytest
 
 from raftq_k8s.client.http import NoResponse
-from raftq_k8s.handover.disk_stall import STEADY_S
-from raftq_k8s.models.node import DISK_STALLED_S
+from raftq_k8s.controllers.handover.disk_stall import STEADY_S
+from raftq_k8s.status.node import DISK_STALLED_S
 from tests.support.agents.agent_process import has, put, status_of
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.stalled_disks import StalledDisks

@@ -7,8 +7,8 @@ from typing import NamedTuple
 import pytest
 import yaml
 
-from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.node.status import TransferCause
+from raftq_k8s.status.change_reasons import CHANGE_REASONS
 from tests.support import processes
 from tests.support.deploy.prometheus_server import ALERTS, recording_rules, rule_groups
 from tests.support.deploy.promtool import RELEASE_LABELS, check_query, check_situations, promtool, with_labels

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq_k8s.verdict.condition import Condition
+from raftq_k8s.status.verdict.condition import Condition
 from tests.support.deploy.dashboard_files import (
     DASHBOARDS,
     PLACEHOLDER,

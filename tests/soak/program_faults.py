@@ -116,7 +116,7 @@ def freeze_pod(target: Target) -> None:
 
 def freeze_wrapper(target: Target) -> None:
     """Only the process that asks the agents, for ever: its watchdog must stop the program."""
-    target.scene.faults.freeze_module(target.workload.namespace, target.run.pod, "raftq_k8s.run.candidate")
+    target.scene.faults.freeze_module(target.workload.namespace, target.run.pod, "raftq_k8s.wrapper.candidate")
     ended = lambda: target.history.working() != target.run  # noqa: E731
     target.scene.wait("the watchdog to stop the program", ended, LEASE_S + slack_s())
     target.workload.delete_pod(target.run.pod)

@@ -2,7 +2,7 @@
 
 from grafana_foundation_sdk.builders.statetimeline import Panel as StateTimeline
 
-from raftq_k8s.models.document_size import EMPTY_BYTES, NEARLY_FULL
+from raftq_k8s.status.document_size import EMPTY_BYTES, NEARLY_FULL
 from tools.grafana.internals import commit_latency
 from tools.grafana.panels import (
     BAD,

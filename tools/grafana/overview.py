@@ -6,10 +6,10 @@ from grafana_foundation_sdk.builders.statetimeline import Panel as StateTimeline
 from grafana_foundation_sdk.builders.table import Panel as Table
 from grafana_foundation_sdk.models import common, dashboard
 
-from raftq_k8s.handover.decision import StayReason
-from raftq_k8s.models.change_reasons import CHANGE_REASONS
-from raftq_k8s.models.node import DISK_STALLED_S
+from raftq_k8s.controllers.handover.decision import StayReason
 from raftq_k8s.node.status import TransferCause
+from raftq_k8s.status.change_reasons import CHANGE_REASONS
+from raftq_k8s.status.node import DISK_STALLED_S
 from tools.grafana.features import feature_rows
 from tools.grafana.panels import (
     BAD,

@@ -4,8 +4,8 @@ Each agent reports only what it has observed, and any agent may be down. Most qu
 the best to the worst. None of them derives a healthy value from a missing series.
 """
 
-from raftq_k8s.models.node import DISK_STALLED_S
-from raftq_k8s.verdict.facts import MOVING_S
+from raftq_k8s.status.node import DISK_STALLED_S
+from raftq_k8s.status.verdict.facts import MOVING_S
 from tools.grafana.panels import BAD, GOOD, NEUTRAL, WARNING, States
 from tools.grafana.selection import RELEASE, RULES_INSTALLED, any_age, joined, with_release
 

@@ -1,11 +1,11 @@
 """The PromQL queries of the panels Traffic and State.
 
-The agents export both verdicts (see `raftq_k8s/verdict/condition.py`). These queries choose the best-informed agent,
-and add what no agent can report: missing agents and firing alerts.
+The agents export both verdicts (see `raftq_k8s/status/verdict/condition.py`). These queries choose the best-informed
+agent, and add what no agent can report: missing agents and firing alerts.
 """
 
-from raftq_k8s.verdict.condition import TRAFFIC_VALUES, Condition
-from raftq_k8s.verdict.traffic import REACHES_NO_LEADER, TrafficState
+from raftq_k8s.status.verdict.condition import TRAFFIC_VALUES, Condition
+from raftq_k8s.status.verdict.traffic import REACHES_NO_LEADER, TrafficState
 from tools.grafana.panels import BAD, GOOD, NEUTRAL, WARNING, States
 from tools.grafana.queries import AGENT_RANK, BEST_AGENT, SEEN, first_of, per_release, with_label
 from tools.grafana.selection import RELEASE, RULES_INSTALLED, any_release, joined, with_release

@@ -2,7 +2,7 @@
  *
  * An image may preload a library (LD_PRELOAD) that depends on that image's C library. The interpreter's loader reads
  * this variable before any Python code runs, and would fail. The launcher therefore hides such variables, and
- * `take_hidden` in run/image_variables.py recovers them. The launcher itself uses no loader and no C library.
+ * `take_hidden` in wrapper/image_variables.py recovers them. The launcher itself uses no loader and no C library.
  *
  * It also blocks all signals until `raftq run` handles them, because the kernel drops a SIGTERM that a container's
  * first process neither handles nor blocks.

@@ -20,7 +20,12 @@ from pathlib import Path
 
 PLACE = Path("/raftq")
 """The path at which the folder must be copied or mounted."""
-PROGRAMS = ("raftq_k8s.cli.main", "raftq_k8s.run.command", "raftq_k8s.run.candidate", "raftq_k8s.run.sidecar_client")
+PROGRAMS = (
+    "raftq_k8s.cli.main",
+    "raftq_k8s.wrapper.command",
+    "raftq_k8s.wrapper.candidate",
+    "raftq_k8s.wrapper.sidecar_client",
+)
 LATER = (
     "codecs",
     "difflib",
@@ -36,8 +41,8 @@ LATER = (
     "encodings.utf_32_le",
     "fcntl",
     "logging",
-    "raftq_k8s.run.agent_tls",
-    "raftq_k8s.run.exec_probe",
+    "raftq_k8s.wrapper.agent_tls",
+    "raftq_k8s.wrapper.exec_probe",
     "raftq_k8s.util.tls_context",
     "runpy",
     "site",

@@ -27,8 +27,8 @@ from benchmarks.failover.comparison.rounds import (
 )
 from benchmarks.failover.comparison.shared_events import API_PAUSE_S, busy_day, drain_node, lose_node, pause_api_server
 from benchmarks.shared.progress import say
+from raftq_k8s.controllers.handover.listeners import NEW_LEADER_S
 from raftq_k8s.controllers.object_names import PROXY_CONTAINER
-from raftq_k8s.handover.listeners import NEW_LEADER_S
 from tests.support.cluster.cluster_access import CommandFailed, kubectl
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import NAME

@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from raftq_k8s.models.change_reasons import describe_change
-from raftq_k8s.models.node import Failover
+from raftq_k8s.status.change_reasons import describe_change
+from raftq_k8s.status.node import Failover
 
 _NOTICE_S = 0.5
 """An elector can react to the deletion of its pod this much earlier than the client learns of it."""

@@ -30,7 +30,7 @@ from benchmarks.failover.comparison.rounds import (
     side_by_side,
 )
 from benchmarks.shared.progress import say
-from raftq_k8s.models.node import Failover
+from raftq_k8s.status.node import Failover
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import Access, kubectl
 from tests.support.cluster.cluster_faults import Faults

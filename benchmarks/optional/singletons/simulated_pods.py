@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 import uvloop
 
-from raftq_k8s.run.election_client import CandidateState, ElectionRequest
-from raftq_k8s.run.http_messages import MalformedResponse, Response, encode_request, parse_response
 from raftq_k8s.util.agent_address import RELEASE
+from raftq_k8s.wrapper.election_client import CandidateState, ElectionRequest
+from raftq_k8s.wrapper.http_messages import MalformedResponse, Response, encode_request, parse_response
 
 LEASE_MS = 10_000
 """The default of `raftq run --lease`."""

@@ -32,10 +32,10 @@ from typing import Protocol
 
 import msgspec
 
+from raftq_k8s.controllers.handover.controller import HandoverController
+from raftq_k8s.controllers.handover.transfer import Application
+from raftq_k8s.controllers.handover.transfer_target import member_ordinal
 from raftq_k8s.controllers.operator import Operator
-from raftq_k8s.handover.controller import HandoverController
-from raftq_k8s.handover.transfer import Application
-from raftq_k8s.handover.transfer_target import member_ordinal
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq

@@ -13,16 +13,16 @@ import msgspec
 from msgspec.structs import replace
 
 from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, describe_failure
-from raftq_k8s.models.direct_route import DirectRouteReport
-from raftq_k8s.models.document_size import DocumentSize
-from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole, merge_failovers
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.raft.types import ClusterId, MemberId
+from raftq_k8s.status.direct_route import DirectRouteReport
+from raftq_k8s.status.document_size import DocumentSize
+from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.verdict.facts import MOVING_S, ClusterView, DurationReport, HealthReport, LabelReport, MemberView
+from raftq_k8s.status.verdict.problems import describe_replacement, find_cluster_conflict, find_routing_problems
 from raftq_k8s.util.certificate_expiry import CertificateExpiry
 from raftq_k8s.util.control_loop import loop_time
-from raftq_k8s.verdict.facts import MOVING_S, ClusterView, DurationReport, HealthReport, LabelReport, MemberView
-from raftq_k8s.verdict.problems import describe_replacement, find_cluster_conflict, find_routing_problems
 
 # --------------------------------------------------------------------------------------------------- what members tell
 

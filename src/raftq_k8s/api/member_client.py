@@ -26,7 +26,7 @@ import msgspec
 from aiohttp import hdrs, web
 from yarl import URL
 
-from raftq_k8s.handover.peer_health import CHECK_API_PARAMETER, PeerHealth
+from raftq_k8s.controllers.handover.peer_health import CHECK_API_PARAMETER, PeerHealth
 from raftq_k8s.transport.dialer import UncachedResolver
 from raftq_k8s.util.tls_files import describe_tls_error
 from raftq_k8s.util.uvloop_workaround import create_client_socket

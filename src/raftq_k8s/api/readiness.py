@@ -20,8 +20,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
-from raftq_k8s.handover.disk_stall import DiskStall
-from raftq_k8s.handover.disk_watch import STALLED_DISK
+from raftq_k8s.controllers.handover.disk_stall import DiskStall
+from raftq_k8s.controllers.handover.disk_watch import STALLED_DISK
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import NodeStatus

@@ -12,5 +12,5 @@ commands. Larger commands and shared code are in folders:
   `doctor/` builds on this folder, which must not import `doctor/`.
 - `common/`: options, output and other helpers that several commands share.
 
-The client for the Kubernetes API, including the kubeconfig and its credentials, is in `raftq_k8s.kube.remote`.
+The client for the Kubernetes API, including the kubeconfig and its credentials, is in `raftq_k8s.cli.kubeconfig`.
 """

@@ -247,7 +247,7 @@ async def restore(
     If the backup is from another cluster, and the running cluster is not empty,
     the command asks for confirmation. Without a terminal, it then needs --yes.
     """
-    from raftq_k8s.cli.restore import restore_document  # imported late because it loads slowly
+    from raftq_k8s.cli.backups.restore import restore_document  # imported late because it loads slowly
 
     return await restore_document(client, file, if_revision, is_confirmed=yes, as_json=as_json)
 

@@ -19,7 +19,7 @@ from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.output import Exit, Panel, fail, format_milliseconds, format_seconds, print_result, show
 from raftq_k8s.client import Client, ClientError, Failover
-from raftq_k8s.models.change_reasons import CHANGE_REASONS, describe_change
+from raftq_k8s.status.change_reasons import CHANGE_REASONS, describe_change
 
 _ATTEMPTS = 5
 """Maximum number of times that `raftq history --watch` fetches the history after a leader change.

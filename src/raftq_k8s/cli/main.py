@@ -48,7 +48,7 @@ def main() -> None:
         # Block all other signals until the watchdog has started. This also unblocks SIGTERM and SIGINT, because the
         # launcher from `tools/image/launcher.c` blocks every signal.
         signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals() - ending)
-        from raftq_k8s.run.command import main as run_program
+        from raftq_k8s.wrapper.command import main as run_program
 
         sys.exit(run_program(sys.argv[2:]))
 

@@ -30,14 +30,14 @@ from raftq_k8s.cli.common.output import (
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.history import format_duration
 from raftq_k8s.client import Client
-from raftq_k8s.models.change_reasons import describe_change
-from raftq_k8s.models.document_size import DocumentSize
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
-from raftq_k8s.verdict.exclusions import suspect_exclusion
-from raftq_k8s.verdict.facts import ClusterView, MemberView
-from raftq_k8s.verdict.problems import CLUSTER_REPLACED
-from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic, may_be_cut_off
+from raftq_k8s.status.change_reasons import describe_change
+from raftq_k8s.status.document_size import DocumentSize
+from raftq_k8s.status.verdict.exclusions import suspect_exclusion
+from raftq_k8s.status.verdict.facts import ClusterView, MemberView
+from raftq_k8s.status.verdict.problems import CLUSTER_REPLACED
+from raftq_k8s.status.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic, may_be_cut_off
 
 _CALL_TIMEOUT_S = 3.0
 _NOT_IN_JSON = ("leader_endpoints", "outage", "direct_route", "ports", "document", "leaderless_at_least")

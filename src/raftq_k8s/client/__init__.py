@@ -34,8 +34,8 @@ from raftq_k8s.client.models import (
 from raftq_k8s.client.sessions import Condition, Delete, ExpectedRevision, Patch, Presence, Put, Replace, WriteSession
 from raftq_k8s.client.state import State
 from raftq_k8s.client.state_data import StateData
-from raftq_k8s.models.node import Failover
 from raftq_k8s.state.listings import Order
+from raftq_k8s.status.node import Failover
 
 __all__ = [
     "AgentStatus",

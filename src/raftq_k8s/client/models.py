@@ -5,11 +5,11 @@ from typing import Any, TypeVar
 import msgspec
 
 from raftq_k8s.client.errors import InvalidResponse
-from raftq_k8s.models.direct_route import DirectRouteReport
-from raftq_k8s.models.document_size import DocumentSize
-from raftq_k8s.models.node import NodeStatus
-from raftq_k8s.models.outage import Outage
 from raftq_k8s.state.json_text import encode_value
+from raftq_k8s.status.direct_route import DirectRouteReport
+from raftq_k8s.status.document_size import DocumentSize
+from raftq_k8s.status.node import NodeStatus
+from raftq_k8s.status.outage import Outage
 
 _T = TypeVar("_T")
 

@@ -20,7 +20,7 @@ wrapper. A *start* is one run of the program. The following rules apply to both 
     The lease has expired one lease duration after this leader last granted time. If an earlier leader allowed the
     program to start, one lease duration must also have passed since this leader's election.
  5. *An exit is recorded when it is proved.* The proof is one of the following: a report from the holder that identifies
-    the start; the next instance of the same container, which exists only after the exit (`run/container.py`); the
+    the start; the next instance of the same container, which exists only after the exit (`wrapper/container.py`); the
     kubelet's record of the container's termination, which identifies the start (`program_end.py`); an operator's
     confirmation; or the expiry of a singleton's lease (rule 4). No observation of the network proves an exit, because
     proxies and firewalls also refuse connections to programs that are running.
@@ -44,12 +44,12 @@ run again. Otherwise, let v be the term of the leader that last granted time to 
 If the log has lost a, the holder of a was cut off before this cluster's first election, and the wait of rule 6 is
 sufficient for the same reasons.
 
-The proof concerns one cluster. A wrapper ignores the replies of any other cluster (see `run/agent_choice.py`).
+The proof concerns one cluster. A wrapper ignores the replies of any other cluster (see `wrapper/agent_choice.py`).
 
 The proof makes two assumptions. First, clock rates differ by at most 10%. Second, something stops the program in time:
 either the watchdog of `raftq run`, which fails only if the kernel freezes, or an application that checks `valid_until`.
 If the watchdog is frozen, only the fencing token protects external systems. `Client.lead` follows the rules of a
-wrapper, but has no watchdog, so its coroutine must end when it is cancelled (`client/work_state.py`).
+wrapper, but has no watchdog, so its coroutine must end when it is cancelled (`client/lead/work_state.py`).
 
 Each rule has tests that fail without it. `test_every_history.py` searches all orders of events within small bounds.
 `test_election_histories.py` and `test_application_histories.py` run many long histories with clocks of different rates.

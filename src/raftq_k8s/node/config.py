@@ -4,8 +4,8 @@ from typing import Annotated, Protocol
 
 import msgspec
 
-from raftq_k8s.eventbus.bus import RaftNode
 from raftq_k8s.node import arguments
+from raftq_k8s.node.events.bus import RaftNode
 from raftq_k8s.node.snapshots import DEFAULT_SNAPSHOT_BOUNDS, SnapshotBounds
 from raftq_k8s.raft.bootstrap import BootstrapRule
 from raftq_k8s.raft.config import RaftConfig

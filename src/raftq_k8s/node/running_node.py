@@ -17,11 +17,11 @@ from functools import partial
 from itertools import chain, count
 from typing import Any, NamedTuple, TypeVar
 
-from raftq_k8s.eventbus.bus import EventBus, RaftEvent
 from raftq_k8s.node import errors
 from raftq_k8s.node.actions import Actions, Token
 from raftq_k8s.node.driver import Driver
 from raftq_k8s.node.driver_io import DriverEvent, PeerIO, VolumeIO, set_result
+from raftq_k8s.node.events.bus import EventBus, RaftEvent
 from raftq_k8s.node.proposals import Proposal
 from raftq_k8s.node.status import RaftRole, announced_role
 from raftq_k8s.node.transport import ProposalRejected, Transport

@@ -5,14 +5,14 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.models.node import Failover as Failover
-from raftq_k8s.models.node import NodeStatus as NodeStatus
-from raftq_k8s.models.node import RaftRole as RaftRole
-from raftq_k8s.models.node import TransferCause as TransferCause
 from raftq_k8s.raft.membership import Member, decode_membership
 from raftq_k8s.raft.messages import Entry
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import NEVER, NO_TERM, Incarnation, Index, Instant, MemberId, Milliseconds, Term
+from raftq_k8s.status.node import Failover as Failover
+from raftq_k8s.status.node import NodeStatus as NodeStatus
+from raftq_k8s.status.node import RaftRole as RaftRole
+from raftq_k8s.status.node import TransferCause as TransferCause
 from raftq_k8s.storage.volume import DiskSpace
 
 _ROLES = {

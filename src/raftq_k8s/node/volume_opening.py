@@ -7,8 +7,8 @@ from functools import partial
 
 import msgspec
 
-from raftq_k8s.eventbus.bus import RaftNode
 from raftq_k8s.node.config import PersistAgent
+from raftq_k8s.node.events.bus import RaftNode
 from raftq_k8s.raft.persistence import Restored
 from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.persist_agent import PersistAgentVolume

@@ -198,7 +198,7 @@ class ElectionStarting(msgspec.Struct, frozen=True, array_like=True, gc=False, t
     """Fencing token of this run of the singleton. It must be higher than all earlier tokens of all singletons."""
     term: Count
     container: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
-    """The container that runs the singleton, as `POD-UID/NAME/NETWORK-NAMESPACE` (see `run/container.py`).
+    """The container that runs the singleton, as `POD-UID/NAME/NETWORK-NAMESPACE` (see `wrapper/container.py`).
 
     A restart of this container proves that the program has exited. The field is empty if a restart would not prove
     that. `Client.lead` sends `POD-UID/lead.RANDOM` instead, which identifies only its pod.

@@ -10,7 +10,7 @@ import { follow, wake } from "./stream.js";
 import { TokenForm } from "./token.js";
 import { Workloads } from "./workloads.js";
 
-/** Colour of each state of the traffic (see `verdict/traffic.py`). */
+/** Colour of each state of the traffic (see `status/verdict/traffic.py`). */
 const TONES = { ok: "good", unlabelled: "good", impaired: "warn", unknown: "warn", down: "bad" };
 /** Short forms of the routing problems, for the summary. */
 const ROUTING_HINTS = {

@@ -1,1 +1,1 @@
-"""Small utilities that any layer may use. This file must import nothing, because the wrapper in `run/` loads it."""
+"""Small utilities that any layer may use. This file must import nothing, because the wrapper in `wrapper/` loads it."""

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 import pytest
 
-from raftq_k8s.handover.listeners import STARTUP_S
+from raftq_k8s.controllers.handover.listeners import STARTUP_S
 from tests.support import processes, timeouts
 from tests.support.cluster.cluster_access import CHART, Access, Image, helm
 from tests.support.cluster.raftq_release import BY_LABEL, NAME, Release, namespace

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from raftq_k8s.run.election_client import DEFAULT_LEASE_S
+from raftq_k8s.wrapper.election_client import DEFAULT_LEASE_S
 from tests.support.cluster import images
 from tests.support.cluster.adoption_shop import Shop
 from tests.support.cluster.cluster_access import CommandFailed, Image, Object, kubectl

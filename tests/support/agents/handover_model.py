@@ -12,16 +12,22 @@ from dataclasses import dataclass, field
 
 from hypothesis import strategies as st
 
-from raftq_k8s.handover.decision import HandOver, LeaderHealth, decide_handover, find_causes
-from raftq_k8s.handover.disk_stall import DiskStall
-from raftq_k8s.handover.health_history import ApiContact, FullVolumeHistory, ReadinessHistory
-from raftq_k8s.handover.listeners import LEADER_INTERVAL_S, ListenerHistory, Listeners, counting_ports
-from raftq_k8s.handover.peer_health import PeerHealth
-from raftq_k8s.handover.transfer_target import UNSELECTED, Peer, PodHealth, choose_successor, resigned_members
-from raftq_k8s.models.node import DISK_BUSY_S, DISK_STALLED_S
+from raftq_k8s.controllers.handover.decision import HandOver, LeaderHealth, decide_handover, find_causes
+from raftq_k8s.controllers.handover.disk_stall import DiskStall
+from raftq_k8s.controllers.handover.health_history import ApiContact, FullVolumeHistory, ReadinessHistory
+from raftq_k8s.controllers.handover.listeners import LEADER_INTERVAL_S, ListenerHistory, Listeners, counting_ports
+from raftq_k8s.controllers.handover.peer_health import PeerHealth
+from raftq_k8s.controllers.handover.transfer_target import (
+    UNSELECTED,
+    Peer,
+    PodHealth,
+    choose_successor,
+    resigned_members,
+)
 from raftq_k8s.node.status import MAX_FAILOVERS, Failover, TransferCause
 from raftq_k8s.raft.membership import Member, Membership
 from raftq_k8s.raft.quorum import configuration_of
+from raftq_k8s.status.node import DISK_BUSY_S, DISK_STALLED_S
 from raftq_k8s.storage.sqlite import PROBE_INTERVAL_S
 
 KEEP_ALIVE_S, PERIODIC_LIST_S, LIST_INTERVAL_S, NODE_MARKED_S, UNHEALTHY_AFTER_S = 12, 32, 2, 30, 30

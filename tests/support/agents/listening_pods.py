@@ -4,7 +4,7 @@ import contextlib
 from datetime import UTC, datetime
 
 from raftq_k8s.cli.demo.local_cluster import free_ports
-from raftq_k8s.handover import listeners
+from raftq_k8s.controllers.handover import listeners
 from tests.support.agents.three_agents import PODS, three_agents
 from tests.support.waiting import until
 

@@ -11,7 +11,7 @@ from raftq_k8s.agent.process import MemberLogFilter
 from raftq_k8s.cli.demo.local_cluster import free_ports
 from raftq_k8s.config.resolve import resolve
 from raftq_k8s.config.settings import AgentConfig
-from raftq_k8s.handover.transfer_target import PodHealth
+from raftq_k8s.controllers.handover.transfer_target import PodHealth
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.waiting import until

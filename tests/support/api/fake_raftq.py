@@ -10,17 +10,12 @@ import msgspec
 from aiohttp import ClientResponse
 
 from raftq_k8s.api.agent import Diagnostics, OperationRefused
+from raftq_k8s.controllers.handover.transfer_target import PodHealth
 from raftq_k8s.controllers.pods.outages import OutageHistory
 from raftq_k8s.features.application.hooks import ApplicationReport, ApplicationState, ReportRejected
 from raftq_k8s.features.application.program_claim import ProgramIdentity
 from raftq_k8s.features.leader_services.definition import InvalidService
-from raftq_k8s.handover.transfer_target import PodHealth
 from raftq_k8s.kube.runtime import Manager, ReconcileMetrics
-from raftq_k8s.models.direct_route import DirectRouteReport
-from raftq_k8s.models.elections import ElectionStatus
-from raftq_k8s.models.leases import HolderEnd, LeaseList, LeaseStatus
-from raftq_k8s.models.outage import Outage
-from raftq_k8s.models.services import ServiceList, ServiceStatus
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.errors import KeyTooLong, WriteRejected
 from raftq_k8s.node.histograms import Histogram, NodeHistograms
@@ -32,6 +27,11 @@ from raftq_k8s.state import commands
 from raftq_k8s.state.commands import Command
 from raftq_k8s.state.key_limit import find_new_long_key
 from raftq_k8s.state.machine import StateMachine
+from raftq_k8s.status.direct_route import DirectRouteReport
+from raftq_k8s.status.elections import ElectionStatus
+from raftq_k8s.status.leases import HolderEnd, LeaseList, LeaseStatus
+from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.services import ServiceList, ServiceStatus
 from raftq_k8s.util.certificate_expiry import CertificateExpiry
 
 ME = MemberId("raftq-0")

@@ -11,12 +11,12 @@ from http import HTTPStatus
 
 import msgspec
 
-from raftq_k8s.cli.adopt.injection import election_of
-from raftq_k8s.cli.adopt.patches import merge
+from raftq_k8s.cli.optional.adopt.injection import election_of
+from raftq_k8s.cli.optional.adopt.patches import merge
 from raftq_k8s.features.singletons.trials import revision_of
 from raftq_k8s.kube.errors import KubeUnreachable, error_for_status
 from raftq_k8s.kube.verbs import KubeApi
-from raftq_k8s.models.elections import ElectionList, ElectionStatus, TrialStatus
+from raftq_k8s.status.elections import ElectionList, ElectionStatus, TrialStatus
 from tests.support.cli.fake_pods_api import identity
 
 STEP_S = 0.5

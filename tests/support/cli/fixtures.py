@@ -1,4 +1,4 @@
-"""Fixtures that the tests of `cli/` and of `kube/remote/` share."""
+"""Fixtures that the tests of `cli/` and of `cli/kubeconfig/` share."""
 
 import os
 

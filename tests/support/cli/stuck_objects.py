@@ -9,8 +9,8 @@ from datetime import datetime
 import yaml
 
 from raftq_k8s.cli.common.suggestions import KubeContext
-from raftq_k8s.cli.doctor.release.diagnosis import diagnose
-from raftq_k8s.cli.doctor.release.snapshot import Events, ReleaseObjects, ReleaseSnapshot
+from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
+from raftq_k8s.cli.doctor.installation.snapshot import Events, ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Event, PersistentVolumeClaim, Pod, StatefulSet, StorageClass
 

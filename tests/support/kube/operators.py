@@ -9,9 +9,9 @@ from raftq_k8s.config.resolve import resolve
 from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.context import Context
+from raftq_k8s.controllers.handover.transfer import Transfers
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.features.context import FeatureContext
-from raftq_k8s.handover.transfer import Transfers
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.runtime import Manager
 from tests.support.api.fake_raftq import FakeRaftq

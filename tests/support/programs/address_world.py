@@ -1,7 +1,7 @@
 """A model of two clusters and two wrappers, in which one cluster can inherit the address of the other's agent.
 
 `AgentChoice`, `CandidateState` and `ElectionCoordinator` are the real code. The model replaces the I/O of
-`run/agents.py` and the HTTP API. Any agent serves a request, and proposals are committed at once. `--server` always
+`wrapper/agents.py` and the HTTP API. Any agent serves a request, and proposals are committed at once. `--server` always
 leads to the first cluster, and fails while that cluster is stopped. Time passes in ticks of half a lease.
 """
 
@@ -23,9 +23,9 @@ from raftq_k8s.features.singletons.coordinator import (
     SingletonCandidate,
 )
 from raftq_k8s.raft.types import Index, Term
-from raftq_k8s.run.agent_choice import AgentChoice, AgentFailure
-from raftq_k8s.run.election_client import CandidateState
 from raftq_k8s.state.elections import ElectionsSnapshot, ElectionTable
+from raftq_k8s.wrapper.agent_choice import AgentChoice, AgentFailure
+from raftq_k8s.wrapper.election_client import CandidateState
 
 NAME = "shop/orders"
 LEASE = 10_000

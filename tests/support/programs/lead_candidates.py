@@ -11,7 +11,7 @@ from unittest.mock import patch
 
 from raftq_k8s.cli.demo import local_cluster
 from raftq_k8s.client import Client, FencingToken
-from raftq_k8s.run import pod_identity
+from raftq_k8s.wrapper import pod_identity
 from tests.support import timeouts
 from tests.support.agents.run_cluster import Journal
 from tests.support.kube.signed_tokens import signed

@@ -13,8 +13,8 @@ import sys
 from pathlib import Path
 
 from raftq_k8s.client import Client
-from raftq_k8s.run import pod_identity
 from raftq_k8s.util.boottime import boottime
+from raftq_k8s.wrapper import pod_identity
 
 server, election, journal, lease_s, loop_module, *token_file = sys.argv[1:]
 journal_file = os.open(journal, os.O_WRONLY | os.O_APPEND)

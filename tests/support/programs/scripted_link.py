@@ -2,8 +2,8 @@
 
 import asyncio
 
-from raftq_k8s.client.election_link import LinkResult
-from raftq_k8s.run.agents import AgentUnavailable
+from raftq_k8s.client.lead.election_link import LinkResult
+from raftq_k8s.wrapper.agents import AgentUnavailable
 from tests.support.fake_time import clock
 
 GRANTED_MS = 9000.0

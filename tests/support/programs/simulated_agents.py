@@ -5,9 +5,9 @@ import math
 from types import SimpleNamespace
 from typing import NamedTuple
 
-from raftq_k8s.run import agents, candidate
-from raftq_k8s.run.election_client import CandidateState
-from raftq_k8s.run.http_messages import Response
+from raftq_k8s.wrapper import agents, candidate
+from raftq_k8s.wrapper.election_client import CandidateState
+from raftq_k8s.wrapper.http_messages import Response
 
 SERVICE = "10.96.0.1"
 PODS = ("10.0.0.1", "10.0.0.2", "10.0.0.3")

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from raftq_k8s.agent import failover_log, startup_tasks
 from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, RecordWrite, RecoveryRecord, record_patch
+from raftq_k8s.controllers.handover.transfer_target import READY
 from raftq_k8s.controllers.own_address import own_route
 from raftq_k8s.controllers.pod_model import LEADER, LeaderAnnotations, ObservedPod
 from raftq_k8s.controllers.pods.readiness import WatchedPod
@@ -33,7 +34,6 @@ from raftq_k8s.features.leader_services.decision import Reason
 from raftq_k8s.features.singletons import coordinator
 from raftq_k8s.features.singletons import election_calls as calls
 from raftq_k8s.features.singletons import election_relay as relay
-from raftq_k8s.handover.transfer_target import READY
 from raftq_k8s.kube.objects import (
     SERVICE_LABEL,
     Endpoint,

@@ -12,12 +12,12 @@ from raftq_k8s.api.http import MAX_ADMIN_BODY_BYTES
 from raftq_k8s.api.member_client import ask_peer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
+from raftq_k8s.controllers.handover.peer_health import HANDOVERS_HEADER, PeerHealth
 from raftq_k8s.features.application.hooks import ApplicationReport, ReportRejected
 from raftq_k8s.features.application.program_claim import ProgramIdentity
-from raftq_k8s.handover.peer_health import HANDOVERS_HEADER, PeerHealth
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Term
-from raftq_k8s.run.container import PROGRAM_HEADER
+from raftq_k8s.wrapper.container import PROGRAM_HEADER
 from tests.support.api.fake_raftq import ME, OTHER, FakeApplicationController, FakeOperations, FakeRaftq, problem
 
 

@@ -10,9 +10,9 @@ from raftq_k8s.api import cluster
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
-from raftq_k8s.handover.controller import HandoverController
-from raftq_k8s.handover.successors import Successors
-from raftq_k8s.handover.transfer import Transfers
+from raftq_k8s.controllers.handover.controller import HandoverController
+from raftq_k8s.controllers.handover.successors import Successors
+from raftq_k8s.controllers.handover.transfer import Transfers
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.errors import NoLeader, NotLeader, OutcomeUnknown, TransferFailed
 from raftq_k8s.node.status import RaftRole

@@ -16,12 +16,12 @@ from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.cluster_view import Answer, Collector, StatusReport, summarize
 from raftq_k8s.api.server import HttpApi
-from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.node.status import Failover, MemberStatus, RaftRole
 from raftq_k8s.raft.types import Incarnation, MemberId, Term
-from raftq_k8s.verdict.facts import MOVING_S, ClusterView, HealthReport, LabelReport, MemberView
-from raftq_k8s.verdict.problems import DIRECT_ROUTE
-from raftq_k8s.verdict.traffic import TrafficState, judge_traffic
+from raftq_k8s.status.direct_route import DirectRouteReport
+from raftq_k8s.status.verdict.facts import MOVING_S, ClusterView, HealthReport, LabelReport, MemberView
+from raftq_k8s.status.verdict.problems import DIRECT_ROUTE
+from raftq_k8s.status.verdict.traffic import TrafficState, judge_traffic
 from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq
 
 THIRD = MemberId("raftq-2")

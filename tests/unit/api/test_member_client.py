@@ -13,8 +13,8 @@ from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.member_client import Credentials, MemberClient, MemberWithoutTls, ask_peer
 from raftq_k8s.api.parts import AgentParts
+from raftq_k8s.controllers.handover.peer_health import PeerHealth
 from raftq_k8s.features.singletons.election_controller import Elections
-from raftq_k8s.handover.peer_health import PeerHealth
 from raftq_k8s.node.status import MemberStatus, RaftRole
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq

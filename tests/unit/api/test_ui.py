@@ -15,7 +15,7 @@ from raftq_k8s.api.member_client import Credentials
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Term
-from raftq_k8s.verdict.facts import ClusterView
+from raftq_k8s.status.verdict.facts import ClusterView
 from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq, problem
 
 FILES = Path(raftq_k8s.__file__).parent / "ui"

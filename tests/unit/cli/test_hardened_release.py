@@ -21,10 +21,10 @@ from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.verbs import KubeApi
-from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.status.elections import ElectionStatus
 from raftq_k8s.storage.volume import MemoryVolume
 from tests.support import fake_time
 from tests.support.agents.http_tls import HttpCertificate

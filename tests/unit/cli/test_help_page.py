@@ -10,10 +10,10 @@ from typer.main import get_command
 from raftq_k8s.cli.app import load_application, run
 from raftq_k8s.cli.common.output import Panel
 from raftq_k8s.cli.early_parser import CLUSTER_OPTIONS
+from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.config.loader import build_parser
 from raftq_k8s.kube.errors import KubeError
-from raftq_k8s.kube.remote.client import RemoteClient
-from raftq_k8s.run import command as wrapper
+from raftq_k8s.wrapper import command as wrapper
 
 
 def walk(command, path="raftq"):
@@ -131,7 +131,7 @@ def test_help_shows_exactly_the_kubeconfig_options_that_work(help_of, path, monk
 
     monkeypatch.setattr(RemoteClient, "__init__", refuse)
     monkeypatch.setattr("raftq_k8s.cli.remote.cluster.RemoteCluster.__init__", refuse)
-    monkeypatch.setattr("raftq_k8s.cli.adopt.workflow.run_workflow", adopt_with(refuse))
+    monkeypatch.setattr("raftq_k8s.cli.optional.adopt.workflow.run_workflow", adopt_with(refuse))
     monkeypatch.setattr("raftq_k8s.cli.rebuild.command.Target.__init__", refuse)
     monkeypatch.setenv("RAFTQ_SERVER", "ftp://rejected")
     monkeypatch.chdir(tmp_path)

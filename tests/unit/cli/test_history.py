@@ -12,9 +12,9 @@ from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
 from raftq_k8s.cli.history import draw, watch_failovers
 from raftq_k8s.client import Failover, LeaderInfo
 from raftq_k8s.client.http import HttpRequest, HttpResponse
-from raftq_k8s.models.change_reasons import CHANGE_REASONS
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.status.change_reasons import CHANGE_REASONS
 
 FIRST = Failover(100.0, None, "raftq-0", 1, "first", 900.0)
 KILLED = Failover(200.0, "raftq-0", "raftq-1", 2, "connection-lost", 80.0)

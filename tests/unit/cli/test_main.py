@@ -17,7 +17,7 @@ def test_agent_and_run_are_started_without_typer(arguments, monkeypatch):
     started = []
     monkeypatch.setitem(sys.modules, "raftq_k8s.cli.app", None)  # importing it fails
     monkeypatch.setattr("raftq_k8s.agent.main.main", lambda words: started.append(words) or 3)
-    monkeypatch.setattr("raftq_k8s.run.command.main", lambda words: started.append(words) or 4)
+    monkeypatch.setattr("raftq_k8s.wrapper.command.main", lambda words: started.append(words) or 4)
     for command, code in (("agent", 3), ("run", 4)):
         arguments(command, "--name", "raftq-0")
         with pytest.raises(SystemExit) as ended:

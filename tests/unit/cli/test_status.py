@@ -14,12 +14,12 @@ from raftq_k8s.cli.app import run
 from raftq_k8s.cli.common.output import as_text
 from raftq_k8s.cli.status import _essentials, _json_fields, draw
 from raftq_k8s.client import AgentStatus, Failover
-from raftq_k8s.models.change_reasons import CHANGE_REASONS
-from raftq_k8s.models.document_size import DocumentSize
-from raftq_k8s.models.outage import Outage
 from raftq_k8s.node.status import MemberStatus, RaftRole, TransferCause
-from raftq_k8s.verdict.facts import HealthReport, LabelReport, RoutingProblem
-from raftq_k8s.verdict.traffic import TrafficState, judge_traffic
+from raftq_k8s.status.change_reasons import CHANGE_REASONS
+from raftq_k8s.status.document_size import DocumentSize
+from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.verdict.facts import HealthReport, LabelReport, RoutingProblem
+from raftq_k8s.status.verdict.traffic import TrafficState, judge_traffic
 from tests.support.cli.cluster_views import cluster
 
 NOW_S = 1_700_000_000.0

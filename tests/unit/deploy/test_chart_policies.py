@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from raftq_k8s.cli.network_policies import Direction, HostPeer, Match, PodPeer, PolicyPort, Restriction
+from raftq_k8s.kube.rules.network_policies import Direction, HostPeer, Match, PodPeer, PolicyPort, Restriction
 from tests.support.deploy.fake_cluster import fake_cluster
 from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Objects, Refused, allowed
 from tests.support.deploy.reused_values import copy_with_reused_values, release_chart

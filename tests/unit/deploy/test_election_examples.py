@@ -3,7 +3,7 @@
 import pytest
 import yaml
 
-from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey, find_ca_sources, find_volume
+from raftq_k8s.cli.optional.adopt.agents_ca import ConfigMapKey, find_ca_sources, find_volume
 from tests.support.paths import REPOSITORY
 
 DEPLOYMENTS = sorted(REPOSITORY.glob("examples/*/deployment.yaml"))

@@ -13,11 +13,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftq_k8s.eventbus import codec
-from raftq_k8s.eventbus.bus import RaftEvent, RaftNode
-from raftq_k8s.eventbus.codec import HandshakeRequest, HandshakeResponse
 from raftq_k8s.node import trace
 from raftq_k8s.node.errors import BadMessage
+from raftq_k8s.node.events import codec
+from raftq_k8s.node.events.bus import RaftEvent, RaftNode
+from raftq_k8s.node.events.codec import HandshakeRequest, HandshakeResponse
 from raftq_k8s.node.trace import RecordingDriver, TraceEnd, TraceEnding
 from raftq_k8s.node.transport import ForwardRequest, ForwardResponse, ProposalRejected
 from raftq_k8s.raft import membership

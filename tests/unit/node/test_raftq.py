@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from raftq_k8s import RaftEvent, RaftNode, Raftq, RaftqOptions, RaftRole
-from raftq_k8s.eventbus.transport import EventBusTransport
 from raftq_k8s.node.actions import Actions
 from raftq_k8s.node.errors import (
     BadMessage,
@@ -25,6 +24,7 @@ from raftq_k8s.node.errors import (
     UnknownEvent,
     WrongTerm,
 )
+from raftq_k8s.node.events.transport import EventBusTransport
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.running_node import RunningNode
 from raftq_k8s.node.status import NO_LEADERSHIP, describe_leadership_change

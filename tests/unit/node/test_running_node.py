@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
-from raftq_k8s.eventbus.bus import EventBus
 from raftq_k8s.node.actions import Actions, SnapshotReceipt
 from raftq_k8s.node.config import NodeConfig
 from raftq_k8s.node.driver import Driver
 from raftq_k8s.node.errors import NotStarted
+from raftq_k8s.node.events.bus import EventBus
 from raftq_k8s.node.proposals import Proposal
 from raftq_k8s.node.running_node import RunningNode
 from raftq_k8s.node.transport import PeerMessage, ProposalRejected, ProposalUnknown, Receiver

@@ -20,7 +20,7 @@ def test_folder_has_the_codec_for_a_token_file_in_any_encoding(encoding):
 
 def test_folder_has_the_modules_that_the_wrapper_imports_late():
     package = REPOSITORY / "src" / "raftq_k8s"
-    trees = [ast.parse(file.read_text()) for file in (*package.glob("run/*.py"), package / "util/text_input.py")]
+    trees = [ast.parse(file.read_text()) for file in (*package.glob("wrapper/*.py"), package / "util/text_input.py")]
     late = {
         f"{node.module}.{alias.name}" if isinstance(node, ast.ImportFrom) else alias.name
         for tree in trees

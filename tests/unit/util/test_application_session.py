@@ -9,8 +9,8 @@ from raftq_k8s.features.application.hooks import HookFailed, RoleNotice
 from raftq_k8s.features.application.webhook import Webhook
 from raftq_k8s.features.leader_services import followed_pod
 from raftq_k8s.features.leader_services.definition import FollowHttp
-from raftq_k8s.run.network_probe import attempt
-from raftq_k8s.run.probes import HttpGet
+from raftq_k8s.wrapper.network_probe import attempt
+from raftq_k8s.wrapper.probes import HttpGet
 from tests.support.api.scripted_server import Reply, ScriptedServer
 from tests.support.kube.workload import pod
 from tests.support.timeouts import CONDITION_S

@@ -8,16 +8,16 @@ from contextlib import nullcontext
 import pytest
 
 from raftq_k8s.api.tls import HttpTls
-from raftq_k8s.cli.adopt.registry.client import RegistryClient, RegistryError
-from raftq_k8s.cli.adopt.registry.reference import Repository
+from raftq_k8s.cli.optional.adopt.registry.client import RegistryClient, RegistryError
+from raftq_k8s.cli.optional.adopt.registry.reference import Repository
 from raftq_k8s.client.tls import ServerTrust
 from raftq_k8s.features.application.hooks import HookFailed, RoleNotice
 from raftq_k8s.features.application.webhook import Webhook
 from raftq_k8s.kube.api_certificate import create_context
-from raftq_k8s.run.agent_tls import AgentTls, TlsFailed
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone
 from raftq_k8s.util.tls_context import create_tls_context, system_tls_context
 from raftq_k8s.util.tls_files import handshake_in_memory
+from raftq_k8s.wrapper.agent_tls import AgentTls, TlsFailed
 from tests.support.certificate_shapes import (
     ACCEPTED,
     NAME,

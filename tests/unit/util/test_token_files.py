@@ -7,13 +7,13 @@ import pytest
 from raftq_k8s.agent import startup_tasks
 from raftq_k8s.api import auth
 from raftq_k8s.api.server import HttpApi
+from raftq_k8s.cli.kubeconfig.credentials import UserCredentials
+from raftq_k8s.cli.kubeconfig.kubeconfig import Cluster, ClusterAccess, User
 from raftq_k8s.cli.report import find_secrets
 from raftq_k8s.client import Client, Unauthorized
 from raftq_k8s.client.http import BearerToken
 from raftq_k8s.kube import client
 from raftq_k8s.kube.errors import KubeconfigUnusable
-from raftq_k8s.kube.remote.credentials import UserCredentials
-from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterAccess, User
 from raftq_k8s.util.agent_address import authorization
 from tests.support.api.fake_raftq import FakeRaftq
 

@@ -17,7 +17,7 @@ from typing import Any
 
 import aiohttp
 
-from raftq_k8s.handover.peer_health import HANDOVERS_HEADER
+from raftq_k8s.controllers.handover.peer_health import HANDOVERS_HEADER
 
 from . import service_account, supervisor
 from .long_lived_client import LongLivedClient

@@ -9,7 +9,7 @@ from raftq_k8s.cli.common.client_options import CommandClient
 from raftq_k8s.client import Client, ClientError
 from raftq_k8s.client.http import HttpRequest, HttpResponse
 from raftq_k8s.client.models import decode
-from raftq_k8s.verdict.facts import ClusterView
+from raftq_k8s.status.verdict.facts import ClusterView
 
 _OTHER_SERVERS_TIMEOUT_S = 3.0
 _STATUS = HttpRequest("GET", "/v1/status")

@@ -7,8 +7,8 @@ from pathlib import PurePosixPath
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.installations import AGENT
 from raftq_k8s.cli.common.suggestions import KubeContext
-from raftq_k8s.cli.doctor.release.issue import with_commands
-from raftq_k8s.verdict.facts import ClusterView
+from raftq_k8s.cli.doctor.installation.issue import with_commands
+from raftq_k8s.status.verdict.facts import ClusterView
 
 _GUIDE = "docs/storage.md#archived-volumes"
 

@@ -52,34 +52,34 @@ from raftq_k8s.cli.doctor.environment import (
     check_volume,
 )
 from raftq_k8s.cli.doctor.hung_volume import does_reading_hang, does_writing_hang
+from raftq_k8s.cli.doctor.installation import lost_agent
+from raftq_k8s.cli.doctor.installation.backups import BACKUP, check_backups
+from raftq_k8s.cli.doctor.installation.issue import PodFinding
+from raftq_k8s.cli.doctor.installation.monitoring import check_monitoring
+from raftq_k8s.cli.doctor.installation.pod_monitor import MONITORING
+from raftq_k8s.cli.doctor.installation.rollout import excuse_voters
+from raftq_k8s.cli.doctor.installation.snapshot import runs_agent
 from raftq_k8s.cli.doctor.node_proxies import NODE_PROXY, NodeProxies, check_node_proxies, judge_node_proxies
 from raftq_k8s.cli.doctor.node_proxies_reading import read_node_proxies_in_pod
 from raftq_k8s.cli.doctor.preferences import PREFERENCES
 from raftq_k8s.cli.doctor.preferences_reading import examine_preferences
 from raftq_k8s.cli.doctor.proxy_limit import PROXY, check_proxies
-from raftq_k8s.cli.doctor.release import lost_agent
-from raftq_k8s.cli.doctor.release.backups import BACKUP, check_backups
-from raftq_k8s.cli.doctor.release.issue import PodFinding
-from raftq_k8s.cli.doctor.release.monitoring import check_monitoring
-from raftq_k8s.cli.doctor.release.pod_monitor import MONITORING
-from raftq_k8s.cli.doctor.release.rollout import excuse_voters
-from raftq_k8s.cli.doctor.release.snapshot import runs_agent
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.shared_node import SPREAD, check_spread, find_crowded_nodes
-from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
-from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
+from raftq_k8s.cli.optional.singleton_checks import SINGLETONS, check_singletons
+from raftq_k8s.cli.optional.workload_checks import LEASES, SERVICES, check_feature, check_leases, check_services
 from raftq_k8s.cli.status import draw_verdict
 from raftq_k8s.client import Client
 from raftq_k8s.config.resolve import ResolvedConfig
 from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.kube.client import KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
+from raftq_k8s.status.verdict.facts import ClusterView, Installation
+from raftq_k8s.status.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic
 from raftq_k8s.util.host_port import join_address
-from raftq_k8s.verdict.facts import ClusterView, Installation
-from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic
 
 if TYPE_CHECKING:
-    from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
+    from raftq_k8s.cli.doctor.installation.diagnosis import Diagnosis
     from raftq_k8s.cli.doctor.remote_reader import RemoteReader
     from raftq_k8s.cli.remote.cluster import RemoteCluster
 

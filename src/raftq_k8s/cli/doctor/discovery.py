@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
-from raftq_k8s.cli.doctor.release.issue import with_commands
+from raftq_k8s.cli.doctor.installation.issue import with_commands
 from raftq_k8s.kube.objects import Service
 
 CHECK = "discovery"

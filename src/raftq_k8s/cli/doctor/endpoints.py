@@ -12,7 +12,7 @@ from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.installations import list_installed
 from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.doctor.ingress import read_ingresses
-from raftq_k8s.cli.doctor.release.issue import with_commands
+from raftq_k8s.cli.doctor.installation.issue import with_commands
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.pod_model import FOLLOWER, LEADER
 from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES, reserved_slice
@@ -25,7 +25,7 @@ from raftq_k8s.kube.resources import ENDPOINT_SLICES, POD_METADATA, PODS, SERVIC
 from raftq_k8s.kube.slice_writes import is_managed_by_agents
 from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.verdict.facts import Route
+from raftq_k8s.status.verdict.facts import Route
 
 CHECK = "endpoints"
 NO_SERVICE = Finding.warning(

@@ -33,11 +33,11 @@ from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError, KubeNotFound
 from raftq_k8s.kube.resources import CONFIG_MAPS, ENDPOINT_SLICES, PODS, SECRETS, SERVICES, STATEFUL_SETS, Resource
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.status.verdict.facts import ClusterView
 from raftq_k8s.storage.permissions import check_access
 from raftq_k8s.storage.volume import VolumeUnusable
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone, TlsFiles
 from raftq_k8s.util.reloading_file import UnusableFile
-from raftq_k8s.verdict.facts import ClusterView
 
 _CONNECT_TIMEOUT_S = 1.5
 _TEST_WRITES = 5

@@ -10,7 +10,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from raftq_k8s.models.node import DISK_STALLED_S
+from raftq_k8s.status.node import DISK_STALLED_S
 
 _READ = "import os, sys; os.path.isfile(sys.argv[1]) and open(sys.argv[1], 'rb').read(1)"  # leaves a pipe unread
 _WRITE = """

@@ -12,14 +12,14 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
-from raftq_k8s.cli.doctor.release.containers import STARTING, check_container
-from raftq_k8s.cli.doctor.release.images import check_image
-from raftq_k8s.cli.doctor.release.issue import WAIT_FOR_POD, quote, with_commands
-from raftq_k8s.cli.doctor.release.placement import check_node
-from raftq_k8s.cli.node_rules import has_ready_condition, required_terms, selects_node, untolerated_taints
+from raftq_k8s.cli.doctor.installation.containers import STARTING, check_container
+from raftq_k8s.cli.doctor.installation.images import check_image
+from raftq_k8s.cli.doctor.installation.issue import WAIT_FOR_POD, quote, with_commands
+from raftq_k8s.cli.doctor.installation.placement import check_node
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
-from raftq_k8s.verdict.traffic import REACHES_NO_LEADER, TrafficState, TrafficVerdict
+from raftq_k8s.kube.rules.node_rules import has_ready_condition, required_terms, selects_node, untolerated_taints
+from raftq_k8s.status.verdict.traffic import REACHES_NO_LEADER, TrafficState, TrafficVerdict
 
 NODE_PROXY: Final = "node proxy"
 

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding
-from raftq_k8s.handover.transfer_target import member_ordinal
+from raftq_k8s.controllers.handover.transfer_target import member_ordinal
 from raftq_k8s.raft.types import MemberId
 
 PREFERENCES = "preferences"

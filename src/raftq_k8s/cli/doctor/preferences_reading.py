@@ -8,17 +8,17 @@ from raftq_k8s.cli.common.agent_settings import fetch_settings
 from raftq_k8s.cli.common.client_options import CommandClient
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.installations import NOFAILOVER_ANNOTATION, agent_variable
+from raftq_k8s.cli.doctor.installation.snapshot import ReleaseObjects
 from raftq_k8s.cli.doctor.preferences import PREFERENCES, Preferences, check_preferences
-from raftq_k8s.cli.doctor.release.snapshot import ReleaseObjects
 from raftq_k8s.config.resolve import ResolvedConfig, parse_peers, parse_priorities
 from raftq_k8s.config.settings import describe_settings
-from raftq_k8s.handover.preference import zones_of_pods
+from raftq_k8s.controllers.handover.preference import zones_of_pods
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, POD_METADATA, STATEFUL_SETS, of_services
 from raftq_k8s.kube.verbs import KubeApi
-from raftq_k8s.verdict.facts import ClusterView
+from raftq_k8s.status.verdict.facts import ClusterView
 
 _TIMEOUT_S = 8.0
 _SETTINGS = ("leader_priority", "leader_zone", "service")

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from raftq_k8s.cli.common.findings import Finding
-from raftq_k8s.cli.doctor.release.proxy import find_proxies
+from raftq_k8s.cli.doctor.installation.proxy import find_proxies
 from raftq_k8s.client import ClientError
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
 

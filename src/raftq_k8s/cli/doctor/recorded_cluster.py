@@ -6,9 +6,9 @@ recovery has replaced serves no data.
 
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
-from raftq_k8s.cli.doctor.release.issue import WAIT_FOR_POD, with_commands
+from raftq_k8s.cli.doctor.installation.issue import WAIT_FOR_POD, with_commands
 from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, removal_arguments
-from raftq_k8s.verdict.facts import ClusterView
+from raftq_k8s.status.verdict.facts import ClusterView
 
 CHECK = "bootstrap"
 _RECORDED_WITHIN_S = 30.0

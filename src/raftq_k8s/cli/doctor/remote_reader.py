@@ -4,13 +4,13 @@ from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.installations import installation_of, label_key_of, list_installed
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.doctor.endpoints import EndpointsUnreadable, ServiceEndpoints, read_selecting_services
+from raftq_k8s.cli.doctor.installation.backups import Backups
+from raftq_k8s.cli.doctor.installation.diagnosis import Diagnosis, diagnose
+from raftq_k8s.cli.doctor.installation.monitoring import Monitoring
+from raftq_k8s.cli.doctor.installation.monitoring_reading import read_monitoring
+from raftq_k8s.cli.doctor.installation.reading import ReleaseReader
 from raftq_k8s.cli.doctor.node_proxies import NodeProxies
 from raftq_k8s.cli.doctor.node_proxies_reading import read_node_proxies
-from raftq_k8s.cli.doctor.release.backups import Backups
-from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis, diagnose
-from raftq_k8s.cli.doctor.release.monitoring import Monitoring
-from raftq_k8s.cli.doctor.release.monitoring_reading import read_monitoring
-from raftq_k8s.cli.doctor.release.reading import ReleaseReader
 from raftq_k8s.cli.doctor.shared_node import find_usable_nodes
 from raftq_k8s.cli.remote.cluster import RemoteCluster
 from raftq_k8s.controllers import object_names

@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints, check_endpoints
-from raftq_k8s.cli.doctor.release.issue import PodFinding, with_commands
+from raftq_k8s.cli.doctor.installation.issue import PodFinding, with_commands
+from raftq_k8s.controllers.handover.decision import StayReason
 from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES
-from raftq_k8s.handover.decision import StayReason
-from raftq_k8s.verdict import problems
-from raftq_k8s.verdict.facts import ClusterView
+from raftq_k8s.status.verdict import problems
+from raftq_k8s.status.verdict.facts import ClusterView
 
 _GUIDE = "docs/route-to-leader.md"
 

@@ -5,9 +5,9 @@ from collections.abc import Iterable, Mapping, Set
 from typing import Any
 
 from raftq_k8s.cli.common.findings import Finding
-from raftq_k8s.cli.node_rules import has_ready_condition, may_run_on
+from raftq_k8s.kube.rules.node_rules import has_ready_condition, may_run_on
 from raftq_k8s.raft.quorum import majority
-from raftq_k8s.verdict.facts import ClusterView
+from raftq_k8s.status.verdict.facts import ClusterView
 
 SPREAD = "spread"
 SPREAD_GUIDE = "docs/install.md#survive-the-loss-of-a-node"

@@ -1,9 +1,9 @@
 """Creates the first variant of a temporary pod that the namespace's policies admit."""
 
+from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.rebuild.installation import Installation, Manifest
 from raftq_k8s.cli.rebuild.temporary_pod import vary_pod
 from raftq_k8s.kube.errors import KubeRejected
-from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import PODS
 
 

@@ -8,10 +8,10 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 
 from raftq_k8s.cli.common.installations import AGENT
-from raftq_k8s.cli.doctor.release.placement import check_node
+from raftq_k8s.cli.doctor.installation.placement import check_node
+from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.kube.errors import KubeError, KubeUnreachable, KubeUpgradeRefused
 from raftq_k8s.kube.objects import Pod
-from raftq_k8s.kube.remote.client import RemoteClient
 
 _TIMEOUT_S: Final = 30.0
 _LOST_NODE_TIMEOUT_S: Final = 5.0

@@ -16,9 +16,9 @@ from raftq_k8s.cli.rebuild.progress import say
 from raftq_k8s.kube.errors import KubeError, KubeRejected
 
 if TYPE_CHECKING:
+    from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
     from raftq_k8s.cli.rebuild.preflight import Situation
     from raftq_k8s.cli.rebuild.stopped_agents import StoppedAgents
-    from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 
 _TIMEOUT_S: Final = 300
 
@@ -38,7 +38,7 @@ class Target:
 
     def __init__(self, options: "ClusterOptions", release: str | None) -> None:
         """Read the kubeconfig, without connecting yet. Raises `KubeError`."""
-        from raftq_k8s.kube.remote.client import RemoteClient
+        from raftq_k8s.cli.kubeconfig.client import RemoteClient
 
         self.api = RemoteClient(options)
         self.release = release
@@ -117,7 +117,7 @@ def rebuild(
 
 def _connect(context: typer.Context, *, is_confirmed: bool) -> Target:
     """Check the conditions that need no cluster, and read the kubeconfig."""
-    from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
+    from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
 
     options = ClusterOptions(**(context.obj or {}))
     if sys.platform == "win32":

@@ -3,12 +3,12 @@
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from raftq_k8s.cli.backups import count_keys
+from raftq_k8s.cli.backups.sources import count_keys
 from raftq_k8s.cli.common.output import format_count
+from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.rebuild.agents import SeenCluster, ask_revision
 from raftq_k8s.cli.rebuild.comparison import Copy
 from raftq_k8s.cli.rebuild.key_differences import compare_documents, group_keys, hash_values
-from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.raft.bootstrap import INDEX_MARGIN
 from raftq_k8s.raft.types import ClusterId
 from raftq_k8s.state.document import Document

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.cli.backups import count_keys
+from raftq_k8s.cli.backups.sources import count_keys
 from raftq_k8s.state.document import Document
 
 _EXAMPLES: Final = 3

@@ -3,9 +3,9 @@
 from contextlib import suppress
 from typing import Final
 
+from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.kube.errors import KubeForbidden
 from raftq_k8s.kube.objects import Event, ObjectMeta, PersistentVolumeClaim, Pod
-from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import EVENTS
 
 _PASSING_EVENT: Final = "no relationship found between node"

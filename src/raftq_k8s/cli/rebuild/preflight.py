@@ -9,7 +9,8 @@ from typing import Any, Final, NamedTuple
 from raftq_k8s.cli.common.installations import AGENT
 from raftq_k8s.cli.common.output import confirm
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.cli.doctor.release.images import check_image
+from raftq_k8s.cli.doctor.installation.images import check_image
+from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.rebuild.admission import create_pod, exceeds_quota
 from raftq_k8s.cli.rebuild.agents import Poll, SeenCluster, ask_agents
 from raftq_k8s.cli.rebuild.installation import CannotContinue, Installation
@@ -18,7 +19,6 @@ from raftq_k8s.cli.rebuild.temporary_pod import temporary_pod
 from raftq_k8s.controllers.object_names import bootstrap_record
 from raftq_k8s.kube.errors import KubeConflict, KubeRejected, KubeUpgradeRefused
 from raftq_k8s.kube.objects import ContainerStatus, Pod
-from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import CONFIG_MAPS, PODS, STATEFUL_SETS, VOLUME_CLAIMS, Resource
 from raftq_k8s.release import version_order
 

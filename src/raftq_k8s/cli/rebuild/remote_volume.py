@@ -10,9 +10,9 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Any, Final, NamedTuple
 
+from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.rebuild.temporary_pod import CONTAINER
 from raftq_k8s.kube.errors import KubeError
-from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.raft.types import ClusterId
 
 _LOADER: Final = "import sys; exec(sys.stdin.buffer.read(int(sys.argv[1])))"

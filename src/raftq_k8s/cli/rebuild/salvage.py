@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raftq_k8s.cli.backups import count_keys
+from raftq_k8s.cli.backups.sources import count_keys
 from raftq_k8s.cli.common.atomic_file import atomic_file
 from raftq_k8s.cli.common.output import Exit, print_result, warn
 from raftq_k8s.cli.rebuild.comparison import Copy, Verdict, compare_copies, count_missing_writes

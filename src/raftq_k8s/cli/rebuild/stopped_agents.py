@@ -13,6 +13,7 @@ import msgspec
 
 from raftq_k8s.cli.common.installations import AGENT
 from raftq_k8s.cli.common.suggestions import selected
+from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.rebuild.admission import create_pod
 from raftq_k8s.cli.rebuild.installation import CannotContinue, Manifest
 from raftq_k8s.cli.rebuild.mount_delays import explain_delay
@@ -25,7 +26,6 @@ from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, parse_con
 from raftq_k8s.controllers.object_names import bootstrap_record
 from raftq_k8s.kube.errors import KubeConflict, KubeNotFound, KubeRejected
 from raftq_k8s.kube.objects import PersistentVolumeClaim, Pod
-from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.resources import CONFIG_MAPS, PODS, STATEFUL_SETS, VOLUME_CLAIMS
 
 POLL_INTERVAL_S = 0.5

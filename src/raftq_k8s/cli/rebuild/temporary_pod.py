@@ -11,9 +11,9 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from raftq_k8s.cli.common.installations import NAME_LABEL, member_labels
-from raftq_k8s.cli.label_selectors import requirements_of, selects
 from raftq_k8s.cli.rebuild.installation import Installation, Manifest
 from raftq_k8s.cli.rebuild.note import TEMPORARY_LABEL
+from raftq_k8s.kube.rules.label_selectors import requirements_of, selects
 
 CONTAINER: Final = "volume"
 

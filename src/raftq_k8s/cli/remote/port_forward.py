@@ -9,8 +9,8 @@ from contextlib import suppress
 
 import aiohttp
 
+from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.kube.errors import KubeError, KubeUnreachable
-from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.util.agent_address import PROBLEM_PREFIX
 
 _CHUNK_BYTES = 1 << 16

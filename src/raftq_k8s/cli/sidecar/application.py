@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Final
 
-from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S, pre_stop_s
 from raftq_k8s.cli.sidecar.routing import Route
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
+from raftq_k8s.kube.rules.pod_shutdown import DEFAULT_GRACE_S, pre_stop_s
 
 _AGENT_SHUTDOWN_S: Final = 60
 _SLOW_PROBE_S: Final = 10

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal
 from typing import Final, TypeAlias
 
-from raftq_k8s.cli.quantities import parse_quantity
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.workload import Workload, name_of
+from raftq_k8s.kube.rules.quantities import parse_quantity
 
 Amounts: TypeAlias = Mapping[str, str]
 """Quantities by a key such as `limits.cpu`. An empty quantity removes a default."""

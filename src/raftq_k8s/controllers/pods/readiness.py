@@ -21,19 +21,19 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from raftq_k8s.controllers.context import Context
+from raftq_k8s.controllers.handover.health_history import API_PROOF_S, ApiContact
+from raftq_k8s.controllers.handover.transfer_target import READY, UNSELECTED, PodHealth
 from raftq_k8s.controllers.object_names import PROXY_CONTAINER
 from raftq_k8s.controllers.pod_model import LEADER, ObservedPod, PodSet
 from raftq_k8s.controllers.pods.outages import OutageHistory, OutageTimer
-from raftq_k8s.handover.health_history import API_PROOF_S, ApiContact
-from raftq_k8s.handover.transfer_target import READY, UNSELECTED, PodHealth
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeBusy, KubeError
 from raftq_k8s.kube.objects import ContainerPort, Pod
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
-from raftq_k8s.models.outage import Outage
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.status.outage import Outage
 
 _WATCH_DELAY_S: Final = 2.0
 """Seconds to wait for a watch event before assuming that it was lost. This delay also limits the rate of lists."""

@@ -51,10 +51,10 @@ from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, PodReference, Ui
 from raftq_k8s.kube.resources import POD_METADATA, of_services
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
-from raftq_k8s.models.direct_route import DirectRouteReport
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, PromotedApplication, watch_serving_role
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.status.direct_route import DirectRouteReport
 
 log = logging.getLogger(__name__)
 

@@ -23,10 +23,10 @@ from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeRejected
 from raftq_k8s.kube.events import create_event
 from raftq_k8s.kube.objects import ObjectReference, Uid
-from raftq_k8s.models.change_reasons import describe_change
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import Failover
 from raftq_k8s.raft.types import MemberId, Term
+from raftq_k8s.status.change_reasons import describe_change
 from raftq_k8s.util.control_loop import ControlLoop
 
 log = logging.getLogger(__name__)

@@ -30,10 +30,10 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.context import Context
+from raftq_k8s.controllers.handover.transfer_target import READY
 from raftq_k8s.controllers.pod_model import LEADER
 from raftq_k8s.controllers.pods.readiness import PodReadiness
 from raftq_k8s.controllers.pods.watch import PodController
-from raftq_k8s.handover.transfer_target import READY
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.node.raftq import Raftq

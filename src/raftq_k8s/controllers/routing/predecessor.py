@@ -8,9 +8,9 @@ it has handed over, so the new leader asks that pod's agent. A pod whose agent d
 import asyncio
 from typing import Final
 
+from raftq_k8s.controllers.handover.peer_health import PeerHealth
+from raftq_k8s.controllers.handover.successors import SHORT_WAIT_S, AskPeer
 from raftq_k8s.controllers.pods.readiness import PodReadiness
-from raftq_k8s.handover.peer_health import PeerHealth
-from raftq_k8s.handover.successors import SHORT_WAIT_S, AskPeer
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
 

@@ -13,10 +13,10 @@ itself, so it grants time to itself, until `LeaseDeadlines.kill_at`. These addit
     nothing is started in term t again, because the entry may still be committed. If no other member takes over, this
     member steps down, and starts the application after it is next elected.
  3. *If the watchdog of `raftq run` is PID 1 of a container, all instances of that container count as one location*
-    (`run/container.py`). The next instance is therefore the holder that the log records, and releases the lease. The
-    release refers to the term of the earlier start. Nothing starts in that term again, because a restarted member leads
-    only in later terms. Every other agent that relies on a watchdog or on HTTP reports counts as a new location each
-    time it starts.
+    (`wrapper/container.py`). The next instance is therefore the holder that the log records, and releases the lease.
+    The release refers to the term of the earlier start. Nothing starts in that term again, because a restarted member
+    leads only in later terms. Every other agent that relies on a watchdog or on HTTP reports counts as a new location
+    each time it starts.
  4. *A program that can outlive its agent is recorded in the log before it runs.* `raftq run --server` generates a
     random key for each start. The program has exited when it reports its exit with that key, or when the next instance
     of its container polls. Any agent that receives such a proof releases the lease, provided that the agent which

@@ -6,9 +6,9 @@ from ipaddress import ip_address
 
 import aiohttp
 
-from raftq_k8s.run.probes import split_health_check
 from raftq_k8s.util.application_session import create_application_session
 from raftq_k8s.util.host_port import is_loopback, parse_ip
+from raftq_k8s.wrapper.probes import split_health_check
 
 
 class ApplicationHealthCheck:

@@ -6,7 +6,7 @@ There are two kinds of applications:
   (`StartedApplicationWatch`). A failed check has the same effect as the application's own report `{"healthy": false}`,
   and `application_lease.py` decides what happens next.
 - An application that runs in every pod is checked continuously by every agent (`PermanentApplicationWatch`), and
-  `handover/decision.py` decides what happens next.
+  `controllers/handover/decision.py` decides what happens next.
 """
 
 import asyncio

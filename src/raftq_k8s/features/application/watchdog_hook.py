@@ -1,6 +1,6 @@
 """Hook through which an agent starts and stops the COMMAND of `raftq run`.
 
-It tells the watchdog process (`run/watchdog.py`) to start and stop COMMAND.
+It tells the watchdog process (`wrapper/watchdog.py`) to start and stop COMMAND.
 """
 
 import asyncio
@@ -15,8 +15,8 @@ from typing import Any, Final
 from raftq_k8s.features.application.hooks import Hook, HookFailed, RoleNotice, environment
 from raftq_k8s.features.lease import LeaseDeadlines
 from raftq_k8s.raft.types import Instant, Milliseconds, Term
-from raftq_k8s.run.watchdog import PACKET_BYTES
 from raftq_k8s.util.boottime import boottime
+from raftq_k8s.wrapper.watchdog import PACKET_BYTES
 
 log = logging.getLogger(__name__)
 

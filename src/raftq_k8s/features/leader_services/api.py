@@ -12,8 +12,8 @@ from raftq_k8s.api.problems import Problem
 from raftq_k8s.features.leader_services.definition import InvalidService
 from raftq_k8s.features.leader_services.registry import LeaderServices
 from raftq_k8s.features.leader_services.service_controller import ServiceController
-from raftq_k8s.models.services import ServiceList
 from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.status.services import ServiceList
 
 
 class MoveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -13,7 +13,7 @@ from raftq_k8s.features.leader_services.service_controller import ServiceControl
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.namespace_watch import NamespaceWatch, forward_events
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, LEASES, SERVICES, Resource
-from raftq_k8s.models.services import ServiceList
+from raftq_k8s.status.services import ServiceList
 
 
 class LeaderServices:

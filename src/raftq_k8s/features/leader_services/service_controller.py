@@ -75,10 +75,10 @@ from raftq_k8s.kube.resources import ENDPOINT_SLICES, managed_by
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.slice_writes import SliceWrite, WriteSlice, is_managed_by_agents, send
-from raftq_k8s.models.services import ServiceStatus
 from raftq_k8s.node.errors import NoLeader, NotStarted, Overloaded
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
+from raftq_k8s.status.services import ServiceStatus
 from raftq_k8s.util.control_loop import all_completed, loop_time
 from raftq_k8s.util.timestamp import rfc3339, seconds_since
 

@@ -18,8 +18,8 @@ from raftq_k8s.api.server import HttpApi
 from raftq_k8s.features.context import Feature, FeatureContext
 from raftq_k8s.features.leader_services.registry import LeaderServices
 from raftq_k8s.features.singletons.election_controller import Elections
-from raftq_k8s.models.elections import ElectionList, ElectionStatus
-from raftq_k8s.models.services import ServiceList, ServiceStatus
+from raftq_k8s.status.elections import ElectionList, ElectionStatus
+from raftq_k8s.status.services import ServiceList, ServiceStatus
 
 MOST: Final = 200
 """Maximum number of singletons in the response of `/ui/workloads`. The same limit applies separately to leader

@@ -9,7 +9,7 @@ from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import json_response, route
 from raftq_k8s.features.leases.registry import ReleasedLeases
-from raftq_k8s.models.leases import LeaseList
+from raftq_k8s.status.leases import LeaseList
 
 
 class LeaseApi:

@@ -15,7 +15,7 @@ from typing import Final
 
 from raftq_k8s.features.leases.proof import Refusal
 from raftq_k8s.kube.objects import LeaseSpec
-from raftq_k8s.kube.termination import Unproven, UnprovenReason
+from raftq_k8s.kube.rules.termination import Unproven, UnprovenReason
 
 _ABOUT_AN_EXIT: Final = (UnprovenReason.UNSEEN_END, Refusal.KEPT_IDENTITY, Refusal.DOUBTFUL_TIMES, Refusal.HELD_BRIEFLY)
 _EXPIRED_FRACTION: Final = 0.75

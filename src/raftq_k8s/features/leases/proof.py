@@ -3,8 +3,8 @@
 Releasing a Lease wrongly would result in two leaders for as long as the old one trusts its Lease, which is 10 seconds
 with the defaults of client-go. A Lease is therefore released only with a proof. In case of doubt, it expires as it
 would without raftq. The holder is dead if *every container that can hold the Lease has exited since the Lease was
-acquired*. The kubelet's record shows the exits (see `kube/termination.py`). This module decides whether that record
-describes the holder. An *instance* is one run of a container.
+acquired*. The kubelet's record shows the exits (see `kube/rules/termination.py`). This module decides whether that
+record describes the holder. An *instance* is one run of a container.
 
  1. *The holder must map to one pod.* Its identity is the pod's name, optionally followed by `_` and a suffix. No other
     pod may ever have that name. This is true for the pods of a Deployment, because the API adds a random suffix to
@@ -36,7 +36,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from raftq_k8s.kube.objects import FieldManager, Lease, Pod, Terminated
-from raftq_k8s.kube.termination import Unproven, UnprovenReason, check_isolation, recorded_end
+from raftq_k8s.kube.rules.termination import Unproven, UnprovenReason, check_isolation, recorded_end
 
 SETTLED_S: Final = 5.0
 """Seconds within which the kubelet is assumed to report a container's exit. It usually takes less than 1 second."""

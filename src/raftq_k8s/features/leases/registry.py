@@ -8,7 +8,7 @@ from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.leases.lease_controller import LeaseController
 from raftq_k8s.features.leases.proof import REASONS
 from raftq_k8s.kube.events import EventRecorder
-from raftq_k8s.models.leases import LeaseList
+from raftq_k8s.status.leases import LeaseList
 
 _WORKERS: Final = 4
 """Maximum number of Leases that are reconciled at the same time.

@@ -43,8 +43,8 @@ Report your pod as ready once the `outcome` in a response is `passed`.
 
 *Other clusters.* Each response has the agent's cluster ID in the header `Raftq-Cluster`. Send the same header with each
 request to an address from `members`. An agent of another cluster then does nothing, and responds with status 421
-(`wrong-cluster`). Accept a new cluster ID only from the address that you were configured with. `run/agent_choice.py`
-has the complete rules.
+(`wrong-cluster`). Accept a new cluster ID only from the address that you were configured with.
+`wrapper/agent_choice.py` has the complete rules.
 """
 
 import asyncio
@@ -71,11 +71,11 @@ from raftq_k8s.features.singletons.limits import LimitReached
 from raftq_k8s.features.singletons.request_limits import RequestLimits
 from raftq_k8s.features.singletons.tokens.pod_tokens import PodTokens
 from raftq_k8s.features.singletons.trials import TrialReport, Trials
-from raftq_k8s.models.elections import ElectionList, Outcome, full_name
 from raftq_k8s.node.errors import COMMIT_ERRORS
 from raftq_k8s.raft.types import MemberId, Milliseconds
-from raftq_k8s.run.election_client import ELECTION_NAME, FAILED_HEADER, KEEPS_MS, TRIALS_HEADER
+from raftq_k8s.status.elections import ElectionList, Outcome, full_name
 from raftq_k8s.util.host_port import join_address
+from raftq_k8s.wrapper.election_client import ELECTION_NAME, FAILED_HEADER, KEEPS_MS, TRIALS_HEADER
 
 SHORTEST_LEASE: Final = 5000
 CLUSTER_HEADER: Final = "Raftq-Cluster"

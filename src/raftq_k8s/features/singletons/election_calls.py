@@ -12,8 +12,8 @@ import msgspec
 from raftq_k8s.features.singletons.coordinator import Grant, NotRaftLeader, PreviousStart, Renewed, SingletonCandidate
 from raftq_k8s.features.singletons.election_controller import Elections, NotServing
 from raftq_k8s.features.singletons.trials import TrialReport, Trials, outcome_of
-from raftq_k8s.models.elections import Outcome
 from raftq_k8s.raft.types import Milliseconds
+from raftq_k8s.status.elections import Outcome
 
 
 class JoinCall(msgspec.Struct, frozen=True, tag="join"):

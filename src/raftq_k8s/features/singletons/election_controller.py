@@ -36,13 +36,13 @@ from raftq_k8s.features.singletons.election_summary import describe, find_confli
 from raftq_k8s.features.singletons.limits import LimitReached, NamespaceLimits
 from raftq_k8s.features.singletons.run_counts import RunCounts
 from raftq_k8s.features.singletons.trials import TrialReport, Trials
-from raftq_k8s.models.elections import ElectionStatus
 from raftq_k8s.node.errors import COMMIT_ERRORS, NotStarted, OutcomeUnknown
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.types import NEVER, Instant, Milliseconds, Term
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.state.elections import MAX_ELECTIONS, ElectionTable
+from raftq_k8s.status.elections import ElectionStatus
 from raftq_k8s.util.boottime import boottime
 
 _COMMIT_TIMEOUT_S: Final = 2.0

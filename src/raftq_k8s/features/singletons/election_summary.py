@@ -6,11 +6,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from raftq_k8s.features.lease import LONGEST_LEASE, RaftView
 from raftq_k8s.features.singletons.coordinator import USUAL_LEASE, ElectionCoordinator, WaitingCandidate, next_candidate
 from raftq_k8s.features.singletons.trials import Trials, outcome_of, revision_of
-from raftq_k8s.models.elections import SILENT_MS, ElectionStatus, TrialStatus
 from raftq_k8s.raft.types import Milliseconds
 from raftq_k8s.release import VERSION, version_order
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.state.elections import ElectionTable
+from raftq_k8s.status.elections import SILENT_MS, ElectionStatus, TrialStatus
 from raftq_k8s.util.timestamp import rfc3339
 
 

@@ -34,8 +34,8 @@ from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeExpired, KubeForbidden
 from raftq_k8s.kube.objects import Pod, ResourceVersion, Terminated
 from raftq_k8s.kube.resources import PODS
+from raftq_k8s.kube.rules.termination import Unproven
 from raftq_k8s.kube.runtime import Manager, Reconciler, Result
-from raftq_k8s.kube.termination import Unproven
 from raftq_k8s.kube.watch_events import WatchEvent
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.state.commands import ElectionStarting

@@ -2,7 +2,7 @@
 
 A standby does not run the program, so Kubernetes cannot tell whether a new pod works. The agents therefore give each
 new *revision* (ReplicaSet) a *trial*: they move the singleton there, and the revision's pods become ready only after
-the program has run healthily for a set time. Only wrappers with `--readiness-port` take part (`run/trial.py`).
+the program has run healthily for a set time. Only wrappers with `--readiness-port` take part (`wrapper/trial.py`).
 
  1. *A revision has one trial*, which is the first run of the program in one of its pods. It is identified by the
     fencing token of that run.
@@ -26,7 +26,7 @@ from typing import Annotated, Final, TypeAlias, get_args
 
 import msgspec
 
-from raftq_k8s.models.elections import Outcome
+from raftq_k8s.status.elections import Outcome
 
 MAX_TRIALS: Final = 5
 """Maximum number of revisions that one election remembers."""

@@ -25,7 +25,7 @@ from benchmarks.failover.comparison.outcomes import (
 )
 from benchmarks.failover.comparison.report import EventResult, Report, table
 from benchmarks.failover.comparison.rounds import change_leader
-from raftq_k8s.models.node import Failover
+from raftq_k8s.status.node import Failover
 from tests.support import processes, timeouts
 from tests.support.cluster import images
 

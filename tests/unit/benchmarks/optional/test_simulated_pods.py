@@ -7,8 +7,8 @@ import pytest
 
 from benchmarks.optional.singletons.simulated_pods import LEASE_MS, Identity, SimulatedWrapper, outcome
 from benchmarks.optional.singletons.tenants import flood_elections
-from raftq_k8s.run.election_client import ElectionRequest
-from raftq_k8s.run.http_messages import Response
+from raftq_k8s.wrapper.election_client import ElectionRequest
+from raftq_k8s.wrapper.http_messages import Response
 
 RENEWAL, RENEWED = ElectionRequest("renew", {}, 0), {"lease_ms": LEASE_MS, "stop": False}
 

@@ -10,7 +10,7 @@ from rich.text import Text
 from raftq_k8s.cli.common.findings import Finding, draw
 from raftq_k8s.cli.common.output import as_text, show
 from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
-from raftq_k8s.cli.doctor.release.issue import quote, with_commands, with_values
+from raftq_k8s.cli.doctor.installation.issue import quote, with_commands, with_values
 from tests.support.paths import REPOSITORY
 
 DOCTOR = REPOSITORY / "src" / "raftq_k8s" / "cli" / "doctor"

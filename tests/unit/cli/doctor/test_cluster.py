@@ -11,11 +11,11 @@ from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor import cluster as checks
 from raftq_k8s.cli.doctor.cluster import MemberTiming, check_members, clock_difference_s, read_timing
 from raftq_k8s.client.errors import ProblemDetails, RequestRejected, TokenUnreadable, Unauthorized, Unreachable
-from raftq_k8s.models.change_reasons import describe_change
-from raftq_k8s.models.document_size import DocumentSize
-from raftq_k8s.models.node import Failover
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.verdict.facts import LabelReport
+from raftq_k8s.status.change_reasons import describe_change
+from raftq_k8s.status.document_size import DocumentSize
+from raftq_k8s.status.node import Failover
+from raftq_k8s.status.verdict.facts import LabelReport
 from tests.support.cli.cluster_views import cluster
 
 BLANK = {"term": None, "waiting_for": "waiting to be added to the cluster"}

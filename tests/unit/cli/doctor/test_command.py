@@ -11,13 +11,13 @@ from raftq_k8s.cli.common.output import as_text
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
 from raftq_k8s.cli.doctor import command, endpoints, hung_volume
 from raftq_k8s.cli.doctor.command import _servers_to_ask
-from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
-from raftq_k8s.cli.doctor.release.lost_agent import LostAgent, describe_lost_agent
+from raftq_k8s.cli.doctor.installation.diagnosis import Diagnosis
+from raftq_k8s.cli.doctor.installation.lost_agent import LostAgent, describe_lost_agent
 from raftq_k8s.client import Client
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.kube.client import KubeClientConfig
-from raftq_k8s.verdict.facts import RoutingProblem
-from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict
+from raftq_k8s.status.verdict.facts import RoutingProblem
+from raftq_k8s.status.verdict.traffic import TrafficState, TrafficVerdict
 from tests.support.certificate_shapes import REFUSED, serving, write_secret
 from tests.support.cli.cluster_views import cluster, endpoint_slice, routed
 from tests.support.cli.listed_routes import ListedRoutes, service

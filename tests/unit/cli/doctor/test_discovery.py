@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.doctor import command, environment
-from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis, diagnose
+from raftq_k8s.cli.doctor.installation.diagnosis import Diagnosis, diagnose
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClientConfig
 from raftq_k8s.kube.objects import Service

@@ -10,7 +10,7 @@ from raftq_k8s.cli.doctor.node_proxies_reading import read_node_proxies
 from raftq_k8s.kube.client import KubeClientConfig
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.resources import SERVICES
-from raftq_k8s.verdict.traffic import TrafficState, TrafficVerdict
+from raftq_k8s.status.verdict.traffic import TrafficState, TrafficVerdict
 from tests.support.cli.cluster_views import cluster
 from tests.support.cli.listed_node_proxies import (
     FALLBACK_SERVICE,

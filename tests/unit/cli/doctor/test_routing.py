@@ -6,12 +6,12 @@ from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.common.suggestions import KubeContext
 from raftq_k8s.cli.doctor.cluster import check_members
 from raftq_k8s.cli.doctor.endpoints import check_endpoints, read_selecting_services
-from raftq_k8s.cli.doctor.release.diagnosis import diagnose
+from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
+from raftq_k8s.controllers.handover.decision import StayReason
 from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES
-from raftq_k8s.handover.decision import StayReason
-from raftq_k8s.verdict.facts import HealthReport, LabelReport, PortReport, RoutingProblem
-from raftq_k8s.verdict.problems import describe_replacement, find_routing_problems
+from raftq_k8s.status.verdict.facts import HealthReport, LabelReport, PortReport, RoutingProblem
+from raftq_k8s.status.verdict.problems import describe_replacement, find_routing_problems
 from tests.support.cli.cluster_views import cluster, routed
 from tests.support.cli.listed_routes import POD_LABELS, ListedRoutes, service
 from tests.support.cli.stuck_objects import BACK_OFF, RUNNING, SHOP, container, metadata, pod, seen, terminated

@@ -4,8 +4,8 @@ from typing import NamedTuple
 import pytest
 
 from raftq_k8s.cli.app import run
+from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.rebuild import rebuild, stopped_agents
-from raftq_k8s.kube.remote.client import RemoteClient
 from tests.support.cli.fake_pods_api import kubeconfig
 from tests.support.cli.volume_world import CREDENTIAL, VolumeWorld, plain_statefulset
 

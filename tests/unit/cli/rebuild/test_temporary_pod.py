@@ -7,10 +7,10 @@ import os
 import kubernetes_validate
 import pytest
 
-from raftq_k8s.cli.label_selectors import selects
 from raftq_k8s.cli.rebuild.installation import Installation
 from raftq_k8s.cli.rebuild.note import TEMPORARY_LABEL
 from raftq_k8s.cli.rebuild.temporary_pod import temporary_pod, vary_pod
+from raftq_k8s.kube.rules.label_selectors import selects
 from tests.support import processes
 from tests.support.cli.volume_world import VolumeWorld, plain_statefulset, sidecar_statefulset
 from tests.support.deploy.rendered_chart import CHART, FAST_HELM, parse

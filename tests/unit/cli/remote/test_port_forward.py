@@ -7,9 +7,9 @@ from contextlib import ExitStack
 import aiohttp
 import pytest
 
+from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
 from raftq_k8s.cli.remote.cluster import RemoteCluster
 from raftq_k8s.cli.remote.port_forward import HTTP_PORT
-from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 from tests.support.cli.fake_pods_api import FakePodsApi, kubeconfig
 from tests.support.waiting import eventually
 

@@ -6,13 +6,13 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from raftq_k8s.cli.network_policies import HostPeer, Match, PodPeer, PolicyPort, Restriction
 from raftq_k8s.cli.sidecar import documents, guard
 from raftq_k8s.cli.sidecar.filter import SidecarOptions, add_sidecar
 from raftq_k8s.cli.sidecar.users import Ids
 from raftq_k8s.cli.sidecar.workload import WARNING, Unsuitable
 from raftq_k8s.config.loader import load_config
 from raftq_k8s.config.resolve import resolve
+from raftq_k8s.kube.rules.network_policies import HostPeer, Match, PodPeer, PolicyPort, Restriction
 from raftq_k8s.transport.dialer import HostPort
 from tests.support.deploy.own_statefulset import STORE
 from tests.support.deploy.rendered_chart import Objects, parse

@@ -5,14 +5,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftq_k8s.controllers.handover.transfer_target import READY, UNSELECTED
 from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.controllers.pods.readiness import PodReadiness, WatchedPod
-from raftq_k8s.handover.transfer_target import READY, UNSELECTED
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import Pod
-from raftq_k8s.models.outage import Outage
+from raftq_k8s.status.outage import Outage
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.waiting import until
 

@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 from msgspec.structs import replace
 
+from raftq_k8s.controllers.handover.transfer_target import PodHealth
 from raftq_k8s.controllers.own_address import own_route
 from raftq_k8s.controllers.pod_model import LeaderAnnotations, ObservedPod
 from raftq_k8s.controllers.pods.readiness import WatchedPod
 from raftq_k8s.controllers.routing import bridge_rules
 from raftq_k8s.controllers.routing.slice_rules import HigherTerm
-from raftq_k8s.handover.transfer_target import PodHealth
 from raftq_k8s.kube.objects import SERVICE_LABEL, EndpointSlice, ObjectMeta, PodReference, Service, ServiceSpec
 from raftq_k8s.kube.slice_writes import CreateSlice, WriteSlice
 from tests.support.kube.model_search import plant_bug, search, search_for_deliberate_bug

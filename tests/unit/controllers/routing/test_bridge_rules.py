@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
+from raftq_k8s.controllers.handover.transfer_target import READY, PodHealth
 from raftq_k8s.controllers.own_address import own_route
 from raftq_k8s.controllers.pod_model import LeaderAnnotations, ObservedPod
 from raftq_k8s.controllers.pods.readiness import WatchedPod
 from raftq_k8s.controllers.routing import bridge_rules
 from raftq_k8s.controllers.routing.services import selecting_services
-from raftq_k8s.handover.transfer_target import READY, PodHealth
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import (
     SERVICE_LABEL,

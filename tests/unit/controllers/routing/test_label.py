@@ -17,7 +17,7 @@ from raftq_k8s.controllers.routing.services import LabelServices
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.objects import ObjectMeta
 from raftq_k8s.kube.resources import POD_METADATA
-from raftq_k8s.models.change_reasons import CHANGE_REASONS
+from raftq_k8s.status.change_reasons import CHANGE_REASONS
 from tests.support.kube.fake_leadership import VOTERS, FakeApplication, FakeNode, NoHold
 from tests.support.kube.logged import logged
 

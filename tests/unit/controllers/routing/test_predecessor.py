@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftq_k8s.controllers.handover.listeners import Listeners
+from raftq_k8s.controllers.handover.peer_health import PeerHealth
 from raftq_k8s.controllers.routing import bridge_rules, hold, predecessor
 from raftq_k8s.controllers.routing.label import LabelTimings
-from raftq_k8s.handover.listeners import Listeners
-from raftq_k8s.handover.peer_health import PeerHealth
 
 SERVING = PeerHealth(pod_ready=True)
 NOT_SERVING = {

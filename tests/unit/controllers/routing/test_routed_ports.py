@@ -2,7 +2,6 @@
 
 import pytest
 
-from raftq_k8s.cli.network_policies import PolicyPort
 from raftq_k8s.cli.sidecar import parts
 from raftq_k8s.cli.sidecar.routing import Route
 from raftq_k8s.controllers.pod_model import PodSet
@@ -10,6 +9,7 @@ from raftq_k8s.controllers.pods.readiness import WatchedPod
 from raftq_k8s.controllers.routing.routed_ports import find_routed_ports
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import EndpointPort, ObjectMeta, Pod, Service, ServicePort, ServiceSpec
+from raftq_k8s.kube.rules.network_policies import PolicyPort
 
 
 def pod(*containers, sidecars=()):

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from raftq_k8s.controllers.handover.successors import Successors
 from raftq_k8s.features.application import application_controller as controller
 from raftq_k8s.features.application.application_lease import LeaseTimings
 from raftq_k8s.features.application.hooks import ApplicationReport
 from raftq_k8s.features.lease import LONGEST_LEASE
-from raftq_k8s.handover.successors import Successors
 from raftq_k8s.node.errors import NoLeader, OutcomeUnknown
 from raftq_k8s.node.status import Failover, MemberStatus
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped

@@ -8,8 +8,8 @@ import pytest
 from raftq_k8s.features.application.hooks import HookFailed, RoleNotice
 from raftq_k8s.features.application.watchdog_hook import WatchdogHook
 from raftq_k8s.features.lease import LeaseDeadlines
-from raftq_k8s.run.watchdog import PACKET_BYTES
 from raftq_k8s.util.boottime import boottime
+from raftq_k8s.wrapper.watchdog import PACKET_BYTES
 
 
 async def test_orders_after_a_restart_have_higher_numbers():

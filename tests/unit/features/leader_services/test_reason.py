@@ -1,9 +1,9 @@
 from rich.console import Console
 
-from raftq_k8s.cli.services import draw
+from raftq_k8s.cli.optional.services import draw
 from raftq_k8s.features.leader_services import reason
 from raftq_k8s.features.leader_services.reason import Reason, describe
-from raftq_k8s.models.services import ServiceList, ServiceStatus
+from raftq_k8s.status.services import ServiceList, ServiceStatus
 
 RELEASED_CODES = {
     "FIRST": "no pod worked before",

@@ -10,8 +10,8 @@ from raftq_k8s.api.http import json_response
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.features.leader_services import workloads
 from raftq_k8s.features.singletons.election_controller import Elections
-from raftq_k8s.models.elections import ElectionList, ElectionStatus
 from raftq_k8s.node.status import RaftRole
+from raftq_k8s.status.elections import ElectionList, ElectionStatus
 from tests.support.api.fake_raftq import FakeLeaderServices, FakeRaftq, fake_operator
 from tests.support.api.features import api_with_features
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from raftq_k8s.features.leases.expiry import HolderHistory
 from raftq_k8s.features.leases.proof import Refusal
 from raftq_k8s.kube.objects import LeaseSpec
-from raftq_k8s.kube.termination import Unproven, UnprovenReason
+from raftq_k8s.kube.rules.termination import Unproven, UnprovenReason
 from tests.support.kube.recorded_pod import NOON
 
 

@@ -19,7 +19,6 @@ import pytest
 
 from raftq_k8s.features.leases import proof
 from raftq_k8s.features.leases.proof import Holder, holder_pod, prove_end
-from raftq_k8s.kube import termination
 from raftq_k8s.kube.objects import (
     Container,
     ContainerState,
@@ -35,7 +34,8 @@ from raftq_k8s.kube.objects import (
     StatusCondition,
     Terminated,
 )
-from raftq_k8s.kube.termination import Unproven, UnprovenReason
+from raftq_k8s.kube.rules import termination
+from raftq_k8s.kube.rules.termination import Unproven, UnprovenReason
 from tests.support.kube.recorded_pod import NOON
 
 pytestmark = pytest.mark.slow

@@ -7,7 +7,7 @@ import pytest
 from raftq_k8s.features.leases.proof import SETTLED_S, Holder, Refusal, holder_pod, prove_end
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Lease
-from raftq_k8s.kube.termination import Unproven, UnprovenReason
+from raftq_k8s.kube.rules.termination import Unproven, UnprovenReason
 from tests.support.kube.recorded_pod import NOON, POD, UID, WAITING, ended, recorded_pod, restarted, running, stopped
 
 FIRST, SECOND = "0c7e1c6e-93a0-4b6e-8a4f-3f1c2d5e6f70", "5b1f0a52-6c1d-4a3e-9f7b-2d4c6e8f0a12"

@@ -17,9 +17,9 @@ from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import OLDEST_SUPPORTED, VERSION
-from raftq_k8s.run.election_client import KEEPS_MS
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.util.boottime import boottime
+from raftq_k8s.wrapper.election_client import KEEPS_MS
 from tests.support.api.election_members import FakeTokens
 from tests.support.api.fake_raftq import fake_operator, problem
 from tests.support.api.features import api_with_features

@@ -14,7 +14,7 @@ import pytest
 
 from raftq_k8s.features.singletons import coordinator as rule
 from raftq_k8s.features.singletons.coordinator import ElectionCoordinator, Grant, PreviousStart
-from raftq_k8s.run.election_client import CandidateState
+from raftq_k8s.wrapper.election_client import CandidateState
 from simulator.candidates import LEASE
 from tests.support.programs.broken_coordinators import (
     believes_every_report,

@@ -9,7 +9,7 @@ rates and new cluster IDs to `test_two_cluster_histories.py`.
 
 import pytest
 
-from raftq_k8s.run.agent_choice import AgentChoice
+from raftq_k8s.wrapper.agent_choice import AgentChoice
 from tests.support.programs.address_world import FIRST, KEPT, OTHER, REUSED, Bounds, World
 from tests.support.programs.consensus_model import TwoAtOnce
 

@@ -21,9 +21,9 @@ from raftq_k8s.features.singletons.coordinator import (
     SingletonCandidate,
 )
 from raftq_k8s.features.singletons.trials import TrialReport, outcome_of
-from raftq_k8s.run.health_record import Health
-from raftq_k8s.run.trial import PATIENCE, TrialState
 from raftq_k8s.state.elections import ElectionsSnapshot, ElectionTable
+from raftq_k8s.wrapper.health_record import Health
+from raftq_k8s.wrapper.trial import PATIENCE, TrialState
 from tests.support.programs.coordinator_member import LEASE, ORDERS, Member
 
 pytestmark = pytest.mark.slow

@@ -22,10 +22,10 @@ from raftq_k8s.kube.runtime import Manager, Result
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.output import LeadershipState
-from raftq_k8s.run.election_client import KEEPS_MS
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.util.boottime import boottime
+from raftq_k8s.wrapper.election_client import KEEPS_MS
 from tests.support import timeouts
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.recorded_pod import described_pod, running, stopped

@@ -5,9 +5,9 @@ from hashlib import sha256
 import pytest
 
 from raftq_k8s.features.singletons.program_end import prove_end
-from raftq_k8s.kube.termination import Unproven, UnprovenReason
-from raftq_k8s.run.termination_log import TerminationLog
+from raftq_k8s.kube.rules.termination import Unproven, UnprovenReason
 from raftq_k8s.state.commands import ElectionStarting
+from raftq_k8s.wrapper.termination_log import TerminationLog
 from tests.support.kube.recorded_pod import POD, UID, WAITING, ended, recorded_pod, restarted, running, stopped
 
 

@@ -17,7 +17,7 @@ from raftq_k8s.features.singletons.trials import (
     merge,
     revision_of,
 )
-from raftq_k8s.models.elections import TrialStatus
+from raftq_k8s.status.elections import TrialStatus
 from tests.support.programs.coordinator_member import LEASE, ORDERS, REFUSAL, Member
 
 

@@ -10,7 +10,7 @@ from itertools import count
 import pytest
 
 from raftq_k8s.features.singletons import coordinator as rule
-from raftq_k8s.run.agent_choice import AgentChoice, AgentFailure
+from raftq_k8s.wrapper.agent_choice import AgentChoice, AgentFailure
 from simulator.candidates import LEASE, SimulatedContainer
 from tests.support.programs.consensus_model import TwoAtOnce
 from tests.support.programs.election_world import World

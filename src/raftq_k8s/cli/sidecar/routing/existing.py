@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Final
 
-from raftq_k8s.cli.network_policies import Direction, PodPeer, PolicyPort, Restriction
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload
+from raftq_k8s.kube.rules.network_policies import Direction, PodPeer, PolicyPort, Restriction
 
 POLICY_API: Final = "networking.k8s.io/v1"
 

@@ -1,0 +1,1 @@
+"""The commands that save, inspect and restore backups and volumes."""

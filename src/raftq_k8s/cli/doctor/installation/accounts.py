@@ -1,0 +1,62 @@
+"""Reports pods whose ServiceAccount has been deleted, even if it was created again.
+
+Such pods stay Ready, and traffic still reaches the leader. The fault shows only in the next failover.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from raftq_k8s.cli.common.findings import Finding
+from raftq_k8s.cli.common.suggestions import KubeContext
+from raftq_k8s.cli.doctor.installation.issue import with_commands
+from raftq_k8s.kube.objects import ObjectMeta
+from raftq_k8s.kube.resources import Resource
+from raftq_k8s.util.timestamp import rfc3339
+
+ACCOUNTS: Final = Resource("v1", "ServiceAccount", "serviceaccounts", ObjectMeta)
+_RENEWAL_S: Final = 3600
+"""Seconds within which the kubelet replaces a pod's token."""
+
+
+class DeletedAccount(NamedTuple):
+    name: str
+    is_recreated: bool
+
+
+def find_deleted_accounts(
+    accounts: Iterable[ObjectMeta], pods: Iterable[Mapping[str, Any]], now_s: float
+) -> dict[DeletedAccount, list[str]]:
+    """Return the names of the pods whose token may belong to a deleted ServiceAccount. `now_s` is the Unix time."""
+    created_at = {each.name: each.creation_timestamp or "" for each in accounts}
+    deleted: dict[DeletedAccount, list[str]] = {}
+    for pod in pods:
+        account = pod.get("spec", {}).get("serviceAccountName")
+        metadata = pod["metadata"]
+        if not account or metadata.get("deletionTimestamp"):
+            continue
+        token_issued_after = max(rfc3339(now_s - _RENEWAL_S), metadata.get("creationTimestamp") or "")
+        is_recreated = created_at.get(account, "") > token_issued_after
+        if is_recreated or account not in created_at:
+            deleted.setdefault(DeletedAccount(account, is_recreated), []).append(metadata["name"])
+    return deleted
+
+
+def check_accounts(deleted: Mapping[DeletedAccount, Sequence[str]], place: KubeContext) -> Iterator[Finding]:
+    """Yield an error for each ServiceAccount that `find_deleted_accounts` has returned."""
+    replace = "delete these pods one at a time, the leader's pod last"
+    for (account, is_recreated), pods in deleted.items():
+        if is_recreated:
+            cause = "was deleted and created again. Until a pod's token is renewed, which can take an hour,"
+            advice = f"to get new tokens now, {replace}"
+        else:
+            cause = "no longer exists, so"
+            create = with_commands(
+                "if the StatefulSet still uses this ServiceAccount, create it again:",
+                [place.kubectl(f"create serviceaccount {account}")],
+            )
+            advice = f"{create}\nThe old tokens stay invalid, so then {replace}."
+        found = (
+            f"{', '.join(pods)}: the ServiceAccount {account} {cause} the Kubernetes API rejects the agent, and "
+            "traffic cannot follow a failover"
+        )
+        yield Finding.error("account", found, advice)

@@ -1,0 +1,1 @@
+"""The commands and checks of the optional features."""

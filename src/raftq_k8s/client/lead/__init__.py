@@ -1,0 +1,1 @@
+"""`Client.lead`, an optional feature."""

@@ -1,0 +1,1 @@
+"""The rules by which Kubernetes interprets manifests. They do no I/O."""
