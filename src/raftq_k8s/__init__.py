@@ -3,7 +3,7 @@
 The main uses, in the order in which they happen:
 
 - `discovery/poller.py` finds the StatefulSet's pods in the DNS records of its headless Service.
-- `controllers/pods/watch.py` has the kopf handlers, which feed `ackNode` when pods are added or removed.
+- `controllers/pods/controller.py` has the kopf handlers, which feed `ackNode` when pods are added or removed.
 - `raft/` elects the leader, and `node/` runs it. `storage/sqlite.py` stores the term, vote and log on the volume.
 - `controllers/routing/label.py` labels the leader's pod `role=leader`, and `proxy/` forwards its connections.
 - `state/` applies the log to the replicated document, which `api/data.py` serves and `client/` reads and writes.

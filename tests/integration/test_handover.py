@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftq_k8s.controllers.pods.watch import PodController
+from raftq_k8s.controllers.pods.controller import PodController
 from raftq_k8s.controllers.routing.label import LabelTimings
 from raftq_k8s.node.driver import Driver
 from raftq_k8s.storage.volume import DiskSpace

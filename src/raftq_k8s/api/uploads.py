@@ -12,9 +12,9 @@ from aiohttp import web
 from raftq_k8s.api import spec
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.data import write_conditions
+from raftq_k8s.api.document_writer import DocumentWriter
 from raftq_k8s.api.http import BodyReader, JsonReader, json_response, redirect_if_asked, redirect_to_leader, route
 from raftq_k8s.api.problems import Problem
-from raftq_k8s.api.transactions import DocumentWriter
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.config import UPLOAD_VERSION
 from raftq_k8s.state import commands

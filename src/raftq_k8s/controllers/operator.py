@@ -12,14 +12,15 @@ from raftq_k8s.controllers.bootstrap.controller import BootstrapController
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.members import MemberController
 from raftq_k8s.controllers.pod_model import LEADER
-from raftq_k8s.controllers.pods import readiness, watch
+from raftq_k8s.controllers.pods import controller as pod_controller
+from raftq_k8s.controllers.pods import readiness
 from raftq_k8s.controllers.pods.readiness import PodReadiness
-from raftq_k8s.controllers.routing import bridge, direct_route, hold, label, routed_ports, stale_routes
+from raftq_k8s.controllers.routing import bridge, direct_route, label, role, routed_ports, stale_routes
 from raftq_k8s.controllers.routing.bridge import BridgeController
 from raftq_k8s.controllers.routing.direct_route import DirectRouteController
-from raftq_k8s.controllers.routing.hold import LabelHold
 from raftq_k8s.controllers.routing.label import LabelController
 from raftq_k8s.controllers.routing.leader_routes import LeaderRoutes
+from raftq_k8s.controllers.routing.role import RoutingRole
 from raftq_k8s.controllers.routing.routed_ports import RoutedPorts
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.util.control_loop import all_completed
@@ -53,13 +54,13 @@ CORE_CONTROLLERS: Final = (
         permissions="list pods",
     ),
     ControllerInfo(
-        watch.setup,
+        pod_controller.setup,
         watches="The agents' pods, with kopf",
         writes="Nothing of its own. It wakes the other controllers, and starts the shutdown of a deleted pod.",
         permissions="get, list, watch pods",
     ),
     ControllerInfo(
-        hold.setup,
+        role.setup,
         watches="The Raft role, and the agents' pods",
         writes="Nothing. It decides how long a leader without a quorum keeps its label and the direct route.",
         permissions="get, list pods",
@@ -125,7 +126,7 @@ class Operator:
         self.members = manager.get(MemberController)
         self.readiness = manager.get(PodReadiness)
         self.follows_readiness = settings.follows_readiness
-        self.hold = manager.get(LabelHold)
+        self.routing_role = manager.get(RoutingRole)
         self.bridge = manager.find(BridgeController)
         self.direct_route = manager.find(DirectRouteController)
         self.routed_ports = manager.find(RoutedPorts)

@@ -2,7 +2,7 @@
 
 A client's `PUT /v1/data/{key}` takes this path on the leader:
 
-1. `api/data.py`, `api/transactions.py`: the handler awaits `Raftq.submit`.
+1. `api/data.py`, `api/document_writer.py`: the handler awaits `Raftq.submit`.
 2. `node/running_node.py`: the command is batched with all others that arrive before the next turn of the event loop.
 3. `node/driver.py`, `node/proposals.py`: the batch is proposed. A follower would forward it to the leader.
 4. `raft/consensus.py`, `raft/replication.py`: the batch is appended to the log.

@@ -326,7 +326,7 @@ class FakeDiscovery:
     peer_counts: ClassVar = {"dns": 2, "kubernetes": 3}
 
 
-class FakeHold:
+class FakeRoutingRole:
     def __init__(self) -> None:
         self.is_holding = False
         self.confirmed_term: int | None = None
@@ -434,7 +434,7 @@ def fake_operator(leader_services: FakeLeaderServices | None = None) -> SimpleNa
         manager=manager,
         label=FakeLabelController(),
         readiness=FakePodReadiness(),
-        hold=FakeHold(),
+        routing_role=FakeRoutingRole(),
         replacement=SimpleNamespace(replaced=None),
         bridge=None,
         direct_route=FakeDirectRoute(),

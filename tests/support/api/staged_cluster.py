@@ -147,8 +147,10 @@ def _parts(stage: Stage, name: str) -> AgentParts:
     operator.label.pending = False
     operator.label.labelled = {pod: pod in seen.labelled for pod in PODS}
     operator.label.labelled_leaders = len(seen.labelled)
-    operator.hold.is_holding = seen.leader is None and name in seen.labelled
-    operator.hold.confirmed_term = TERM if operator.hold.is_holding and has_api and name != stage.cut_off else None
+    operator.routing_role.is_holding = seen.leader is None and name in seen.labelled
+    operator.routing_role.confirmed_term = (
+        TERM if operator.routing_role.is_holding and has_api and name != stage.cut_off else None
+    )
     report = stage.direct if leads else None
     route = SimpleNamespace(pending=False, report=report, addresses=report and report.endpoints)
     operator.direct_route = stage.direct and route

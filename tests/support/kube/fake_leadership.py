@@ -95,7 +95,7 @@ def replace_cluster(node, watch):
 
 
 class NoHold:
-    """A `LabelHold` that never holds or defers."""
+    """A `RoutingRole` that never holds or defers."""
 
     is_holding = False
     is_replaced = False
@@ -103,7 +103,7 @@ class NoHold:
     def __init__(self, node):
         self._node = node
 
-    def routing_role(self, application=None):
+    def current(self, application=None):
         return serving_role(self._node, application)
 
     def subscribe(self, listener):

@@ -8,7 +8,7 @@ import pytest
 
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController
 from raftq_k8s.controllers.operator import Operator
-from raftq_k8s.controllers.pods.watch import PodController
+from raftq_k8s.controllers.pods.controller import PodController
 from raftq_k8s.controllers.routing import label
 from raftq_k8s.controllers.routing.label import LabelController, LabelTimings
 from tests.support.kube.fake_leadership import VOTERS

@@ -78,7 +78,7 @@ def test_own_certificate_is_not_generated(settings):
     assert names(**settings) == ()
 
 
-@pytest.mark.parametrize("name", ["agent.operator_setup", "client", "cli.proxy.command", "run.candidate"])
+@pytest.mark.parametrize("name", ["agent.operator_setup", "client", "cli.proxy.command", "wrapper.candidate"])
 def test_import_does_not_load_the_code_that_creates_certificates(name):
     check = f"import sys, raftq_k8s.{name}; assert 'raftq_k8s.util.certificates' not in sys.modules"
     if not name.startswith("agent"):

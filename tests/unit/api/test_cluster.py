@@ -73,7 +73,7 @@ async def test_label_holder_is_named_only_with_a_confirmation_and_without_a_lead
     raftq: FakeRaftq, leader: str | None, term: int | None, is_named: bool
 ) -> None:
     pods = fake_operator()
-    pods.hold.confirmed_term = term
+    pods.routing_role.confirmed_term = term
     raftq.set_status(role=RaftRole.FOLLOWER, leader=leader)
     api = HttpApi(raftq, "127.0.0.1", 0, parts=AgentParts(operator=pods))
     await api.start()

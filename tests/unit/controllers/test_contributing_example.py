@@ -8,7 +8,8 @@ from types import ModuleType
 import pytest
 
 from raftq_k8s.controllers import members
-from raftq_k8s.controllers.pods import readiness, watch
+from raftq_k8s.controllers.pods import controller as pod_controller
+from raftq_k8s.controllers.pods import readiness
 from tests.support.kube.operators import context_for
 from tests.support.paths import REPOSITORY
 from tests.support.waiting import until
@@ -26,7 +27,7 @@ def pod_count():
 async def test_leader_counts_the_pods_again_when_one_is_added(api, tmp_path, caplog, pod_count):
     caplog.set_level(logging.INFO)
     async with context_for(api, tmp_path) as context:  # the fixture `api` starts with three pods
-        for module in (members, readiness, watch, pod_count):  # a controller comes after those that it uses
+        for module in (members, readiness, pod_controller, pod_count):  # a controller comes after those that it uses
             module.setup(context)
         running = asyncio.create_task(context.manager.run())
         await context.node.lead(term=1)

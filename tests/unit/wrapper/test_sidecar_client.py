@@ -283,6 +283,8 @@ def test_client_goes_on_while_nobody_reads_its_errors():
 
 def test_client_loads_no_consensus():
     """The sidecar client must start within 0.1 seconds, and uses memory in every pod."""
-    code = "import sys, raftq_k8s.wrapper.sidecar_client; print([key for key in sys.modules if 'raftq_k8s.raft' in key])"
+    code = (
+        "import sys, raftq_k8s.wrapper.sidecar_client; print([key for key in sys.modules if 'raftq_k8s.raft' in key])"
+    )
     ended = processes.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert ended.stdout.strip() == "[]"

@@ -20,7 +20,7 @@ from raftq_k8s.controllers.routing import bridge_rules
 from raftq_k8s.controllers.routing.bridge_rules import Situation, Target
 from raftq_k8s.controllers.routing.bridged_ports import BridgedPorts
 from raftq_k8s.controllers.routing.direct_route import DirectRouteController
-from raftq_k8s.controllers.routing.hold import LabelHold
+from raftq_k8s.controllers.routing.role import RoutingRole
 from raftq_k8s.controllers.routing.services import RECENT_S, LabelServices
 from raftq_k8s.controllers.routing.slice_rules import RouteDecision
 from raftq_k8s.controllers.routing.slices import REPAIR_S, OwnSlices, Slices
@@ -75,7 +75,7 @@ class BridgeController(Reconciler):
         self._own = own
         self._pod_set = settings.pods
         self._readiness = context.manager.get(PodReadiness)
-        self._hold = context.manager.get(LabelHold)
+        self._routing_role = context.manager.get(RoutingRole)
         self.services = LabelServices(context.client, self._readiness, settings.pods, settings.member)
         families = [each.address_type for each in own.endpoints]
         pool = {name for family in families for name in bridge_rules.slice_names(settings.pods.statefulset, family)}
@@ -88,7 +88,7 @@ class BridgeController(Reconciler):
         """Whether this member may have to change a copy when a pod changes."""
         self._pods_changed_at = 0.0
         self._readiness.subscribe(self._pods_changed)
-        self._hold.subscribe(self.look_for_changes)
+        self._routing_role.subscribe(self.look_for_changes)
 
     @property
     def rejection(self) -> str | None:
@@ -97,7 +97,7 @@ class BridgeController(Reconciler):
 
     def look_for_changes(self) -> None:
         """Begin a new period, and wake the controller, if the leader or this member's role has changed."""
-        role, leader = self._hold.routing_role(), self._node.leadership().leader
+        role, leader = self._routing_role.current(), self._node.leadership().leader
         own_term = LeaderAnnotations.by(role) if isinstance(role, Leading) else None
         if (leader, own_term) != (self._period.leader, self._period.own_term):
             self._period.prepared.set()

@@ -34,8 +34,8 @@ from raftq_k8s.controllers.pod_model import LeaderAnnotations
 from raftq_k8s.controllers.pods.readiness import PodReadiness
 from raftq_k8s.controllers.routing.bridged_ports import BridgedPorts
 from raftq_k8s.controllers.routing.direct_ports import DirectPorts
-from raftq_k8s.controllers.routing.hold import LabelHold
 from raftq_k8s.controllers.routing.port_rules import PodPorts
+from raftq_k8s.controllers.routing.role import RoutingRole
 from raftq_k8s.controllers.routing.slice_rules import (
     Following,
     RouteDecision,
@@ -95,9 +95,9 @@ def setup(context: Context) -> None:
             ports.set_declared(pod.ports)
 
     readiness.subscribe(pods_changed)
-    hold = manager.get(LabelHold)
+    routing_role = manager.get(RoutingRole)
     controller = DirectRouteController(
-        client, context.node, route, hold, ports, bridged=bridged, application=context.application
+        client, context.node, route, routing_role, ports, bridged=bridged, application=context.application
     )
     ports.subscribe(controller.ports_changed)
     manager.add("direct-route", controller)
@@ -112,7 +112,7 @@ class DirectRouteController(Reconciler):
         client: KubeClient,
         node: Raftq,
         own: OwnRoute,
-        hold: LabelHold,
+        routing_role: RoutingRole,
         ports: DirectPorts,
         *,
         bridged: BridgedPorts | None = None,
@@ -124,7 +124,7 @@ class DirectRouteController(Reconciler):
         self._node = node
         self._own = own
         self.bridged = bridged or BridgedPorts()
-        self._hold = hold
+        self._routing_role = routing_role
         self._ports = ports
         self._application = application
         self._timings = timings
@@ -138,7 +138,7 @@ class DirectRouteController(Reconciler):
         selector = of_services(*dict.fromkeys(services.values()))
         self._slices = OwnSlices(client, node, own.pod, services.keys(), selector, self._loop)
         self._addresses: int | None = None
-        hold.subscribe(self._leadership_changed)
+        routing_role.subscribe(self._leadership_changed)
         self._observed: list[EndpointSlice] = []
         self.pending = False
         """Whether the EndpointSlices still need to be checked or updated, for example after a change of leader."""
@@ -215,19 +215,20 @@ class DirectRouteController(Reconciler):
 
         `absent` lists the pods that no longer exist.
         """
-        leading = self._hold.routing_role()
+        leading = self._routing_role.current()
         if isinstance(leading, Leading) and not self._releasing:
             promoted = self._application is None or self._application.promoted_in() == leading.term
             annotations = LeaderAnnotations.by(leading)
             return Serving(annotations) if promoted else Withholding(annotations)
-        if self._application is not None or self._hold.is_replaced or self._lacks_successor():
+        if self._application is not None or self._routing_role.is_replaced or self._lacks_successor():
             return Following(frozenset({self._own.pod.uid, *absent}))
         return Following()
 
     def _lacks_successor(self) -> bool:
         if self._releasing:
             return self._node.leadership().leader in (None, self._own.pod.name)
-        return self._node.status().leaderless_ms >= self._timings.leaderless * 1000 and not self._hold.is_holding
+        has_waited = self._node.status().leaderless_ms >= self._timings.leaderless * 1000
+        return has_waited and not self._routing_role.is_holding
 
     def is_urgent(self) -> bool:
         """Return whether the leadership has changed, or whether a slice may route here without this member leading."""

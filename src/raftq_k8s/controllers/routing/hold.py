@@ -16,39 +16,17 @@ Rules:
     never defers, because some applications become Ready only by leading. A deferral begins only at the election, and
     only for a connected holder, because no other can take over.
 
-`Hold` and `defers` read no clock and do no I/O. `tests/unit/controllers/routing/test_hold_model.py` searches for
-counterexamples.
+This module reads no clock and does no I/O, and `role.py` applies its rules.
+`tests/unit/controllers/routing/test_hold_model.py` searches for counterexamples.
 """
 
-import asyncio
-import contextlib
-import copy
-import logging
 import math
-from collections.abc import Callable
-from typing import Final, NamedTuple
-
-from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
-from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.handover.transfer_target import READY
-from raftq_k8s.controllers.pod_model import LEADER
-from raftq_k8s.controllers.pods.readiness import PodReadiness
-from raftq_k8s.controllers.pods.watch import PodController
-from raftq_k8s.kube.errors import KubeError
-from raftq_k8s.kube.runtime import Reconciler, Result
-from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.serving_role import Leading, NotLeading, PromotedApplication, serving_role
-from raftq_k8s.raft.types import NO_TERM, MemberId, Term
-from raftq_k8s.util.control_loop import loop_time
+from typing import Final
 
 SUCCESSION_S: Final = 4.0
 """This outlasts a deferral and the successor's wait for the bridge (`LabelTimings.bridge_while_served`)."""
 DEFERRAL_S: Final = 0.7
 """The winner's list of the pods may take half of this time."""
-CONFIRMATION_S: Final = 1.0
-"""Seconds for which a read of the holder's pod confirms its label. This is also the timeout of that read."""
-
-log = logging.getLogger(__name__)
 
 
 class Hold:
@@ -74,176 +52,3 @@ class Hold:
 def defers(leader_for_s: float, *, by_transfer: bool, has_holder: bool, is_known_ready: bool) -> bool:
     """Return whether a new leader must leave the label and the routes alone for now (rule 3)."""
     return has_holder and not is_known_ready and not by_transfer and leader_for_s < DEFERRAL_S
-
-
-class _State(NamedTuple):
-    hold: Hold
-    term: Term = NO_TERM
-    """The last term in which this member has served as the leader."""
-    elected_at: float = -math.inf
-    holder: MemberId | None = None
-    """The holder to which this member defers."""
-    is_holding: bool = False
-    is_replaced: bool = False
-
-    @property
-    def announced(self) -> tuple[Term, MemberId | None, bool, bool]:
-        """The fields whose changes concern the listeners."""
-        return self.term, self.holder, self.is_holding, self.is_replaced
-
-
-def setup(context: Context) -> None:
-    settings, manager = context.settings, context.manager
-    hold = LabelHold(
-        context.node,
-        settings.member,
-        manager.get(PodController),
-        manager.get(PodReadiness),
-        context.replacement,
-        settings.label_hold_s,
-        may_defer=settings.follows_readiness,
-    )
-    context.on_role_change(manager.add("hold", hold).look_for_changes)
-
-
-class LabelHold(Reconciler):
-    """Tells the controllers of the label and the routes whether this member holds the label, or defers to a holder."""
-
-    def __init__(
-        self,
-        node: Raftq,
-        member: MemberId,
-        pod_controller: PodController,
-        readiness: PodReadiness,
-        replacement: ReplacementWatch,
-        limit_s: float,
-        *,
-        may_defer: bool = True,
-    ) -> None:
-        super().__init__(log)
-        self._node = node
-        self._member = member
-        self._pod_controller = pod_controller
-        self._readiness = readiness
-        self._replacement = replacement
-        self._recorded = _State(Hold(limit_s))
-        """The state that the listeners were last told about."""
-        self._may_defer = may_defer and limit_s > 0
-        self._listed_in = NO_TERM
-        """The last term in which this member has listed the pods as the leader."""
-        self._listeners: list[Callable[[], object]] = []
-        self._confirmation: asyncio.Task[Term | None] | None = None
-        self._confirmed_until = -math.inf
-        readiness.subscribe(self.look_for_changes)
-
-    def subscribe(self, listener: Callable[[], object]) -> None:
-        """Call `listener` when this member is elected, or `is_holding`, `is_deferring` or `is_replaced` changes."""
-        self._listeners.append(listener)
-
-    def routing_role(self, application: PromotedApplication | None = None) -> Leading | NotLeading:
-        """Return the role in which this member may write the label and the routes.
-
-        That is `serving_role`, unless this member defers or its cluster was replaced.
-        """
-        return NotLeading() if self.is_deferring or self.is_replaced else serving_role(self._node, application)
-
-    @property
-    def is_replaced(self) -> bool:
-        """Whether this member leaves the traffic to the cluster that has replaced its own."""
-        return self._replacement.replaced is not None
-
-    @property
-    def is_holding(self) -> bool:
-        return self._current().is_holding
-
-    @property
-    def is_deferring(self) -> bool:
-        return self.awaited_holder is not None
-
-    @property
-    def awaited_holder(self) -> MemberId | None:
-        """The holder to which this new leader defers, or `None` if it does not defer."""
-        return self._current().holder
-
-    def look_for_changes(self) -> None:
-        """Notify the listeners if the hold or the deferral has begun or ended, and schedule their end."""
-        state = self._record()
-        if state.is_holding or state.holder is not None:
-            self.enqueue()
-
-    def _record(self) -> _State:
-        before = self._recorded
-        state = self._recorded = self._current()
-        if state.announced != before.announced:
-            for listener in self._listeners:
-                listener()
-        return state
-
-    async def reconcile(self) -> Result:
-        state = self._record()
-        if state.holder is not None and self._listed_in != state.term:
-            with contextlib.suppress(KubeError, TimeoutError):
-                async with asyncio.timeout_at(state.elected_at + DEFERRAL_S / 2):
-                    await self._readiness.refresh()
-            self._listed_in = state.term  # after a failure, the watch is the best that is known
-            state = self._record()
-        if not state.is_holding and state.holder is None:
-            return Result()
-        ends_at = state.hold.until if state.is_holding else state.elected_at + DEFERRAL_S
-        return Result(requeue_after=None if ends_at == math.inf else max(0.0, ends_at - loop_time()))
-
-    async def confirm(self) -> Term | None:
-        """Return the term of the label that this member holds, if it knows no leader and the Kubernetes API has just
-        shown that label.
-
-        A holder that is cut off would not notice its fence. All callers share one request a second.
-        """
-        if not self.is_holding or self._node.leadership().leader is not None:
-            return None
-        if self._confirmation is None or loop_time() >= self._confirmed_until:
-            self._confirmed_until = loop_time() + CONFIRMATION_S
-            self._confirmation = asyncio.create_task(self._read_labelled_term())
-        term = await asyncio.shield(self._confirmation)
-        return term if self.is_holding else None
-
-    async def _read_labelled_term(self) -> Term | None:
-        try:
-            async with asyncio.timeout(CONFIRMATION_S):
-                pod = await self._pod_controller.read(self._member)
-        except (KubeError, TimeoutError):
-            return None
-        term = self._current().term
-        is_own_label = pod is not None and pod.role == LEADER and pod.annotations.term <= term
-        return term if is_own_label else None
-
-    def _current(self) -> _State:
-        """Return the state that follows from the recorded one and the current role and pods, without recording it.
-
-        A controller may notice a new role before `look_for_changes` runs, and must not combine it with the old state.
-        """
-        now, role = loop_time(), serving_role(self._node, None)
-        state = self._recorded
-        hold = copy.copy(state.hold)
-        is_serving = self._readiness.pod(self._member) is None or self._is_serving(self._member)
-        hold.observe(
-            now,
-            leads=isinstance(role, Leading),
-            knows_successor=self._node.leadership().leader not in (None, self._member),
-            is_serving=is_serving and not self.is_replaced,
-        )
-        if isinstance(role, Leading) and role.term != state.term:
-            others = (name for name in self._node.status().connected if name != self._member and self._may_defer)
-            state = _State(hold, role.term, now, next(filter(self._is_serving, others), None))
-        holder = state.holder if isinstance(role, Leading) and self._defers(state, now) else None
-        return state._replace(hold=hold, holder=holder, is_holding=now < hold.until, is_replaced=self.is_replaced)
-
-    def _defers(self, state: _State, now: float) -> bool:
-        return state.holder is not None and defers(
-            now - state.elected_at,
-            by_transfer=any(each.term == state.term and each.reason == "transfer" for each in self._node.failovers()),
-            has_holder=self._is_serving(state.holder),
-            is_known_ready=self._listed_in == state.term and self._readiness.health(self._member) == READY,
-        )
-
-    def _is_serving(self, name: MemberId) -> bool:
-        return (pod := self._readiness.pod(name)) is not None and pod.is_serving

@@ -20,14 +20,14 @@ from typing import Final
 
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.pod_model import LEADER, LeaderAnnotations, ObservedPod
+from raftq_k8s.controllers.pods.controller import PodController
 from raftq_k8s.controllers.pods.readiness import PodReadiness
-from raftq_k8s.controllers.pods.watch import PodController
 from raftq_k8s.controllers.routing import label_rules
 from raftq_k8s.controllers.routing.bridge import BridgeController
 from raftq_k8s.controllers.routing.endpoint_check import EndpointCheck
-from raftq_k8s.controllers.routing.hold import LabelHold
 from raftq_k8s.controllers.routing.label_rules import label_patch
 from raftq_k8s.controllers.routing.predecessor import Predecessor
+from raftq_k8s.controllers.routing.role import RoutingRole
 from raftq_k8s.controllers.routing.services import LabelServices
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import (
@@ -118,7 +118,7 @@ def setup(context: Context) -> None:
         settings.member,
         settings.pod_uid,
         services=services,
-        hold=manager.get(LabelHold),
+        routing_role=manager.get(RoutingRole),
         bridge=bridge,
         predecessor=predecessor,
         application=context.application,
@@ -137,7 +137,7 @@ class LabelController(Reconciler):
         uid: Uid | None = None,
         *,
         services: LabelServices,
-        hold: LabelHold,
+        routing_role: RoutingRole,
         bridge: BridgeController | None = None,
         predecessor: Predecessor | None = None,
         application: PromotedApplication | None = None,
@@ -155,7 +155,7 @@ class LabelController(Reconciler):
         self._pod_set = pod_controller.pod_set
         self._member = member
         self.state = label_rules.LabelState(member, uid)
-        self._hold = hold
+        self._routing_role = routing_role
         self._bridge = bridge
         self._predecessor = predecessor
         self._application = application
@@ -195,7 +195,7 @@ class LabelController(Reconciler):
             write_label_again=self._write_label_again,
         )
         pod_controller.subscribe(self.pod_changed)
-        hold.subscribe(self._hold_changed)
+        routing_role.subscribe(self._routing_role_changed)
 
         self.writes = Counter(written=0, conflict=0, gone=0, rejected=0, unreachable=0, withheld=0)
         """Number of label writes by outcome. A withheld write was not sent, because this member's role had changed."""
@@ -297,14 +297,14 @@ class LabelController(Reconciler):
             self._loop.enqueue()
 
     def _current_role(self) -> Leading | NotLeading:
-        return NotLeading() if self._releasing else self._hold.routing_role(self._application)
+        return NotLeading() if self._releasing else self._routing_role.current(self._application)
 
-    def _hold_changed(self) -> None:
+    def _routing_role_changed(self) -> None:
         self._role_changed()
         self._loop.enqueue()
 
     def _holds_label(self) -> bool:
-        return self._hold.is_holding and not self._releasing
+        return self._routing_role.is_holding and not self._releasing
 
     async def throttle(self) -> None:
         await self._wait_for_fence()

@@ -216,7 +216,7 @@ def test_wait_ends_at_its_deadline_or_at_a_rejection(raftq, choose_source, tmp_p
     ("function", "mock"),
     [
         ("client.client.revision_of", Mock(return_value=FAR_AHEAD)),
-        ("cli.backups.cluster_of", AsyncMock(return_value="other")),
+        ("cli.backups.sources.cluster_of", AsyncMock(return_value="other")),
     ],
 )
 def test_backup_that_differs_from_the_confirmation_gets_no_name(raftq, tmp_path, monkeypatch, function, mock):

@@ -58,7 +58,7 @@ class HoldModel(RuleBasedStateMachine):
         return next(iter(self.api.labelled() & self.ready - {name}), None)
 
     def _decide(self, name):
-        """Return the member's next writes, as `LabelHold` and `LabelController` would decide them."""
+        """Return the member's next writes, as `RoutingRole` and `LabelController` would decide them."""
         member = self.members[name]
         is_serving = name in self.ready and (name in self.cut_off or name in self.api.labelled())
         member.hold.observe(self.now, leads=member.leads, knows_successor=member.knows_successor, is_serving=is_serving)

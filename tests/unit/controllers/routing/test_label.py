@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from raftq_k8s.controllers.pod_model import PodSet
-from raftq_k8s.controllers.pods.watch import PodController
+from raftq_k8s.controllers.pods.controller import PodController
 from raftq_k8s.controllers.routing.label import LabelController, LabelTimings
 from raftq_k8s.controllers.routing.services import LabelServices
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
@@ -55,7 +55,7 @@ class Member:
             name,
             uid,
             services=services,
-            hold=NoHold(self.node),
+            routing_role=NoHold(self.node),
             application=application,
             timings=timings,
         )

@@ -6,8 +6,9 @@ from unittest.mock import Mock, call
 import pytest
 
 from raftq_k8s.controllers.members import MemberController
-from raftq_k8s.controllers.pods import readiness, watch
-from raftq_k8s.controllers.pods.watch import PodController
+from raftq_k8s.controllers.pods import controller as pod_controller
+from raftq_k8s.controllers.pods import readiness
+from raftq_k8s.controllers.pods.controller import PodController
 from tests.support.kube.operators import context_for
 from tests.support.waiting import until
 
@@ -17,7 +18,7 @@ async def context(api, tmp_path):
     async with context_for(api, tmp_path) as context:
         context.manager.add("members", Mock(spec=MemberController))
         readiness.setup(context)
-        watch.setup(context)
+        pod_controller.setup(context)
         yield context
 
 

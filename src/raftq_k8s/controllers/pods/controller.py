@@ -1,4 +1,4 @@
-"""Reacts when pods of the agents' StatefulSet are added or removed. The kopf handlers are in `register_handlers`.
+"""Watches, reads and patches the pods of the agents' StatefulSet. The kopf handlers are in `register_handlers`.
 
 From a new pod to a member:
 
@@ -63,7 +63,7 @@ def setup(context: Context) -> None:
 
 
 class PodController:
-    """Watches and reads the agents' pods, and passes what it learns to discovery and the other controllers."""
+    """Watches, reads and patches the agents' pods, and passes what it learns to discovery and the other controllers."""
 
     def __init__(
         self,

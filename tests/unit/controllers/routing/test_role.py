@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from raftq_k8s.controllers.routing import hold
+from raftq_k8s.controllers.routing import hold, role
 from raftq_k8s.node.status import Failover
 from tests.support.kube.fake_leadership import FakeApplication
 from tests.support.kube.routing_members import DIRECT, published
@@ -16,6 +16,7 @@ def patient(monkeypatch):
     """Neither the holder nor a deferring winner gives up during the test."""
     monkeypatch.setattr(hold, "SUCCESSION_S", 600.0)
     monkeypatch.setattr(hold, "DEFERRAL_S", 600.0)
+    monkeypatch.setattr(role, "DEFERRAL_S", 600.0)
 
 
 async def holder(api, members, label_hold_s="unlimited"):
@@ -42,7 +43,11 @@ async def test_leader_without_a_quorum_keeps_its_routes_and_writes_nothing(api, 
     written = len(api.patches)
     await reconciled(api, member)
     assert (api.labelled(), published(api, DIRECT)) == ({"raftq-0"}, {"10.0.0.0", "fd00::0"})
-    assert (len(api.patches), member.operator.hold.is_holding, member.operator.label.pending) == (written, True, False)
+    assert (len(api.patches), member.operator.routing_role.is_holding, member.operator.label.pending) == (
+        written,
+        True,
+        False,
+    )
     assert member.operator.label.labelled_leaders == 1
 
 
@@ -73,14 +78,14 @@ async def test_holder_lets_go(api, members, monkeypatch, event):
         await member.operator.release_routes()
     else:
         await member.node.follow(6, "raftq-1")
-    await api.until(lambda: not api.labelled() and not member.operator.hold.is_holding)
+    await api.until(lambda: not api.labelled() and not member.operator.routing_role.is_holding)
 
 
 async def test_hold_survives_an_outage_of_the_api_that_makes_the_pods_unknown(api, members):
     member = await holder(api, members)
     member.operator.readiness._pods.clear()
     await reconciled(api, member)
-    assert (member.operator.hold.is_holding, api.labelled()) == (True, {"raftq-0"})
+    assert (member.operator.routing_role.is_holding, api.labelled()) == (True, {"raftq-0"})
 
 
 async def test_deferral_does_not_begin_when_the_holder_reconnects_after_the_election(api, members, patient):
@@ -90,11 +95,12 @@ async def test_deferral_does_not_begin_when_the_holder_reconnects_after_the_elec
     await winner.lead(6)
     await api.until(lambda: api.labelled() == {"raftq-1"})
     winner.node.connected = ("raftq-0", "raftq-2")
-    assert not winner.operator.hold.is_deferring
+    assert not winner.operator.routing_role.is_deferring
 
 
 async def test_ready_winner_trusts_its_watch_if_it_cannot_list_the_pods_in_time(api, members, monkeypatch):
     monkeypatch.setattr(hold, "DEFERRAL_S", 0.05)
+    monkeypatch.setattr(role, "DEFERRAL_S", 0.05)
     await holder(api, members)
     winner = await members(1)
     monkeypatch.setattr(winner.operator.readiness, "refresh", asyncio.Event().wait)
@@ -105,14 +111,14 @@ async def test_ready_winner_trusts_its_watch_if_it_cannot_list_the_pods_in_time(
 async def test_reading_the_hold_changes_nothing(api, members):
     member = await members(0)
     await member.take_the_label(5)
-    label_hold = member.operator.hold
+    routing_role = member.operator.routing_role
     member.node.quorum = False
     told = []
-    label_hold.subscribe(lambda: told.append(label_hold.is_holding))
-    recorded = label_hold._recorded, vars(label_hold._recorded.hold).copy()
-    assert (label_hold.is_holding, label_hold.awaited_holder) == (True, None)
-    assert (label_hold._recorded, vars(label_hold._recorded.hold)) == recorded
-    label_hold.look_for_changes()
+    routing_role.subscribe(lambda: told.append(routing_role.is_holding))
+    recorded = routing_role._recorded, vars(routing_role._recorded.hold).copy()
+    assert (routing_role.is_holding, routing_role.awaited_holder) == (True, None)
+    assert (routing_role._recorded, vars(routing_role._recorded.hold)) == recorded
+    routing_role.look_for_changes()
     assert told == [True]
 
 
@@ -125,19 +131,19 @@ async def test_holder_confirms_its_label_only_through_the_api(api, members, monk
     member = await holder(api, members)
     member.is_watching = False
     await reconciled(api, member)
-    confirm, reads = member.operator.hold.confirm, api.requests.count(("GET", "raftq-0", 200))
-    monkeypatch.setattr(hold, "CONFIRMATION_S", 600.0)
+    confirm, reads = member.operator.routing_role.confirm, api.requests.count(("GET", "raftq-0", 200))
+    monkeypatch.setattr(role, "CONFIRMATION_S", 600.0)
     assert await asyncio.gather(confirm(), confirm()) == [5, 5]
     assert api.requests.count(("GET", "raftq-0", 200)) == reads + 1
 
-    member.operator.hold._confirmed_until = 0.0
+    member.operator.routing_role._confirmed_until = 0.0
     api.refuse = lambda request: 503
     assert await confirm() is None
 
-    member.operator.hold._confirmed_until = 0.0
+    member.operator.routing_role._confirmed_until = 0.0
     api.refuse = lambda request: None
     api.touch("raftq-0", labels={"role": "follower"}, annotations={"raftq.io/term": "6"})
-    assert (member.operator.hold.is_holding, await confirm()) == (True, None)
+    assert (member.operator.routing_role.is_holding, await confirm()) == (True, None)
 
 
 @pytest.mark.parametrize("is_watch_behind", [False, True])
@@ -150,13 +156,14 @@ async def test_unready_winner_leaves_the_traffic_with_the_holder(api, members, p
     api.set_ready("raftq-1", False)
     written = len(api.patches)
     await winner.lead(6)
-    await api.until(lambda: winner.operator.hold._listed_in == 6)
+    await api.until(lambda: winner.operator.routing_role._listed_in == 6)
     await reconciled(api, winner)
-    assert (winner.operator.hold.awaited_holder, len(api.patches)) == ("raftq-0", written)
+    assert (winner.operator.routing_role.awaited_holder, len(api.patches)) == ("raftq-0", written)
 
 
 async def test_unready_winner_takes_the_label_if_its_handover_fails(api, members, monkeypatch):
     monkeypatch.setattr(hold, "DEFERRAL_S", 0.05)
+    monkeypatch.setattr(role, "DEFERRAL_S", 0.05)
     await holder(api, members)
     api.set_ready("raftq-1", False)
     await (await members(1)).lead(6)
