@@ -70,7 +70,7 @@ def audit(sales: list[Sale], document: Mapping[str, Any]) -> Audit:
 
 
 @asynccontextmanager
-async def buying(address: Callable[[], str]) -> AsyncIterator[list[Sale]]:
+async def buying(address: Callable[[], str], clients: int = _CLIENTS) -> AsyncIterator[list[Sale]]:
     """Place orders until the block ends, and yield the growing list of answers.
 
     Each client repeats its order until it has a ticket, and places the next one at once. The seller
@@ -94,7 +94,7 @@ async def buying(address: Callable[[], str]) -> AsyncIterator[list[Sale]]:
                 sales.append(await asyncio.wait_for(buy(http, f"o{next(_order_numbers)}"), timeouts.RECOVERY_S))
 
     async with asyncio.TaskGroup() as group:
-        for _ in range(_CLIENTS):
+        for _ in range(clients):
             group.create_task(client())
         try:
             yield sales

@@ -98,6 +98,10 @@ class BrokerClients:
 
         eventually(both_arrived, "both clients to use the leader's broker", every_s=0.2)
 
+    def received_at(self) -> list[float]:
+        """Return the monotonic times at which the subscriber received the publisher's messages."""
+        return [at for at, text in self._release.timed_log(_POD, "subscriber") if text.startswith(_TICK)]
+
     def _received(self) -> str:
         return self._release.kubectl("logs", _POD, "--container", "subscriber")
 

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from datetime import datetime
 from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple, Self
@@ -265,6 +266,13 @@ class Release:
 
     def kubectl(self, *words: str, feed: str | None = None) -> str:
         return kubectl("--namespace", self.namespace, *words, feed=feed)
+
+    def timed_log(self, pod: str, container: str) -> list[tuple[float, str]]:
+        """Return the lines of a container's log, each with its time on this machine's monotonic clock."""
+        lines = self.kubectl("logs", pod, "--container", container, "--timestamps").splitlines()
+        offset = time.monotonic() - time.time()
+        entries = (line.partition(" ") for line in lines)
+        return [(datetime.fromisoformat(at).timestamp() + offset, text) for at, _, text in entries]
 
     def listed(self, kind: str, namespace: str | None = None) -> dict[str, Object]:
         """Return the leader's `services`, `elections` or `leases` by name. Waits for a leader that answers.

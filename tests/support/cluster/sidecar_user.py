@@ -172,13 +172,17 @@ class User:
         self._figures.append(f"{self.tool}, {step}: failures in {len(visitors[OWN].attempts)} connections: {counts}")
         assert not any(counts[each] for each in services), f"{step}: {failed_at}\n{self.release.watch.story()}"
 
-    @contextmanager
-    def loses_no_write(self, steps: str) -> Iterator[None]:
-        """Write through a Service of all agents, and check every answer."""
+    def expose_agents(self) -> Place:
+        """Create a Service of all agents, and return its address."""
         spec = {"selector": self.release.get("service", OWN)["spec"]["selector"], "ports": [{"port": HTTP_PORT}]}
         service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": AGENTS}, "spec": spec}
         self.release.kubectl("create", "--filename=-", feed=json.dumps(service))
-        with CheckedClients(self.release, self.place(AGENTS, HTTP_PORT)) as clients:
+        return self.place(AGENTS, HTTP_PORT)
+
+    @contextmanager
+    def loses_no_write(self, steps: str) -> Iterator[None]:
+        """Write through a Service of all agents, and check every answer."""
+        with CheckedClients(self.release, self.expose_agents()) as clients:
             yield
             clients.wait_continued()
         clients.assert_correct()

@@ -1,7 +1,6 @@
 """A client pod of the web example that has neither timeouts nor TCP keep-alive, as with most libraries' defaults."""
 
 import json
-from datetime import datetime
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -68,12 +67,14 @@ class UntunedClient:
     def failures(self, route: str) -> int:
         return sum(each.pod is None for each in self.answers(route))
 
+    def answered_at(self, route: str) -> list[float]:
+        """Return the monotonic times of the answers on a route."""
+        entries = [(at, *json.loads(text)) for at, text in self._release.timed_log(self._name, "client")]
+        return [at for at, name, pod, _ in entries if name == route and pod]
+
     def longest_pause_s(self, route: str) -> float:
         """Return the longest time between two answers on a route."""
-        lines = self._release.kubectl("logs", self._name, "--container=client", "--timestamps").splitlines()
-        entries = [(datetime.fromisoformat(at), *json.loads(text)) for at, text in (e.split(" ", 1) for e in lines)]
-        times = [at for at, name, pod, _ in entries if name == route and pod]
-        return max(later - earlier for earlier, later in pairwise(times)).total_seconds()
+        return max(later - earlier for earlier, later in pairwise(self.answered_at(route)))
 
     def wait_on_leader(self, route: str) -> Answer:
         """Wait for a further answer on a route that comes from the leader in its current term, and return it."""
