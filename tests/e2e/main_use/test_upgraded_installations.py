@@ -143,12 +143,7 @@ def trial(access: Access, image: Image, figures: list[str], request: pytest.Fixt
         yield Trial(release, image, subject, figures)
 
 
-def released_mosquitto(_: Path) -> Image:
-    """Return the image that stands in for `eclipse-mosquitto`, with the file that the release's README names."""
-    return images.derived(source_of(RELEASE) / "examples" / MOSQUITTO.name)
-
-
-@pytest.mark.needs_image.with_args(released_mosquitto, MOSQUITTO)
+@pytest.mark.needs_image.with_args(images.released_example, MOSQUITTO)
 def test_unchanged_broker_survives(trial: Trial, extra_image: Image, tmp_path: Path) -> None:
     readme = (trial.old_source / "README.md").read_text()
     values = yaml.safe_load(readme.partition("# values.yaml, for Mosquitto")[2].partition("```")[0])

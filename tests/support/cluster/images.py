@@ -12,7 +12,7 @@ from tests.support.cluster.cluster_access import Image, kubectl, run
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.environment import user_variable
 from tests.support.paths import REPOSITORY
-from tests.support.releases.released_main import source_of
+from tests.support.releases.released_main import RELEASE, source_of
 
 
 class CannotBuild(Exception):
@@ -31,6 +31,12 @@ def current() -> Image:
 def released(main: str) -> Image:
     """Return the image of a released commit."""
     return _build(source_of(main), f"raftq:{main}")
+
+
+@cache
+def released_example(folder: Path) -> Image:
+    """Return the image of an example as the latest release has it. Its Dockerfile must not need the raftq image."""
+    return _build(source_of(RELEASE) / folder.relative_to(REPOSITORY), f"{folder.name}:{RELEASE}")
 
 
 @cache
