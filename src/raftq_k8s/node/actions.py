@@ -26,17 +26,11 @@ TransferOutcome: TypeAlias = MemberId | None
 
 
 class BootstrapReceipt(msgspec.Struct, frozen=True, tag="bootstrap"):
-    """Identifies the write that stores the bootstrap record (the cluster's initial configuration) on the volume.
-
-    Pass it to `Driver.persisted` when that write is complete.
-    """
+    """Identifies the write that stores the bootstrap record (the cluster's initial configuration) on the volume."""
 
 
 class SnapshotReceipt(msgspec.Struct, frozen=True, gc=False, tag="own-snapshot"):
-    """Identifies one of the writes that store this node's own snapshot on the volume.
-
-    Pass it to `Driver.persisted` when that write is complete.
-    """
+    """Identifies one of the writes that store this node's own snapshot on the volume."""
 
     number: int
 
@@ -88,10 +82,7 @@ class Actions(msgspec.Struct):
 
     @property
     def call_again(self) -> bool:
-        """Whether `Driver.next_actions` must be called again once these actions have been carried out.
-
-        If this is false, there is no further work until the next event arrives.
-        """
+        """Whether `Driver.next_actions` must be called again once these actions have been carried out."""
         return bool(
             self.unfinished
             or self.leadership

@@ -34,8 +34,6 @@ _PERSIST_AGENT_SNAPSHOT_BOUNDS = SnapshotBounds(after_bytes=1 << 16, after_entri
 _PERSIST_AGENT_KEPT_ENTRIES = 64
 """Number of log entries that compaction keeps although a snapshot covers them.
 
-This value applies to nodes that use a `PersistAgent`.
-
 The number is small because every `persist` call writes all remaining entries.
 """
 
@@ -120,10 +118,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     http_address: str
     max_command_bytes: int
     session_clock_interval: Milliseconds = 5_000.0
-    """Milliseconds between the leader's updates of the session clock.
-
-    That replicated clock is used to expire client sessions.
-    """
+    """Milliseconds between the leader's updates of the session clock (see `SessionClock`)."""
     snapshots: SnapshotBounds = DEFAULT_SNAPSHOT_BOUNDS
     volume: str = "the volume"
     """Location of the volume, for log messages."""

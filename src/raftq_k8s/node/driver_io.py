@@ -20,11 +20,7 @@ DriverEvent: TypeAlias = Callable[[Instant], None]
 
 
 class PeerIO:
-    """Connects a node's `Driver` to the transport.
-
-    It sends the driver's messages and handshake results to the peers. It also implements `Receiver`, and queues
-    incoming messages for the driver.
-    """
+    """Connects a node's `Driver` to the transport, in both directions. Implements `Receiver`."""
 
     def __init__(
         self,

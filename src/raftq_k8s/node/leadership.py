@@ -36,10 +36,7 @@ class LeadershipTransfers:
     def start(
         self, consensus: Consensus, token: Token, target: MemberId | None, deadline: Instant, now: Instant
     ) -> None:
-        """Start transferring leadership to `target`. If `target` is `None`, choose the most up-to-date connected voter.
-
-        Raises `NotLeader` or `InvalidTransferTarget`.
-        """
+        """Start the transfer that `Driver.transfer_leadership` describes."""
         leadership = consensus.state.leadership
         if leadership.role != "leader":
             raise NotLeader(leadership.leader)
@@ -130,9 +127,7 @@ class FailoverHistory:
         )
 
     def message_received(self, message: Message, leadership: LeadershipState, now: Instant) -> None:
-        """Update the failover tracking from a received Raft message.
-
-        The message may show that the leader is alive, or that a leadership transfer has begun.
+        """Record what a Raft message shows: that the leader is alive, or that a leadership transfer has begun.
 
         `leadership` is the Raft state after the message was processed. The commit index in a new leader's first message
         is recorded immediately, because those entries are applied before `leadership_changed` is called.

@@ -31,10 +31,7 @@ class KnownPeers:
 
     @property
     def can_add(self) -> bool:
-        """Whether another non-member peer can be tracked.
-
-        This is true while fewer than `MAX_UNKNOWN_PEERS` peers are tracked, counting members too.
-        """
+        """Whether another non-member peer can be tracked. Members count towards the limit too."""
         return len(self.hellos) < MAX_UNKNOWN_PEERS
 
     def add_hello(self, hello: Hello) -> None:

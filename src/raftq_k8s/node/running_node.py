@@ -31,9 +31,7 @@ from raftq_k8s.raft.types import Instant, Milliseconds
 from raftq_k8s.storage.volume import OpenVolume
 
 MAX_TURN_MS: Milliseconds = 10.0
-"""Time limit, in milliseconds, for uninterrupted work.
-
-At this limit, the node yields to the event loop and continues later.
+"""Milliseconds of uninterrupted work after which the node yields to the event loop.
 
 This keeps long jobs, such as applying the log after a restart, from delaying heartbeats.
 """
@@ -93,7 +91,6 @@ class RunningNode:
         self._timer_at: Instant = math.inf
 
     async def start(self) -> None:
-        """Start the transport and begin processing events."""
         await self._transport.start(self._peer_io)
         self._volume_io.watch_disk_space()
         self._schedule_turn()
@@ -140,10 +137,7 @@ class RunningNode:
         return token, self.clock() + timeout_s * 1000.0, future
 
     def submit(self, proposal: Proposal) -> None:
-        """Queue a command.
-
-        Commands that arrive in the same event loop iteration are passed to the `Driver` as one batch.
-        """
+        """Queue a command for the batch of the next turn."""
         self._submitted.append(proposal)
         self._schedule_turn()
 

@@ -17,10 +17,7 @@ from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds, Term
 
 
 class Leading(msgspec.Struct, frozen=True):
-    """The role of a member that serves clients as the leader.
-
-    It includes the Raft term, the cluster ID and the current voters.
-    """
+    """The role of a member that serves clients as the leader."""
 
     term: Term
     cluster: ClusterId
@@ -37,10 +34,7 @@ class NotLeading(msgspec.Struct, frozen=True):
 
 
 class ReportedQuorum(Protocol):
-    """The status fields that show whether a member is a confirmed leader that has recently heard from a quorum.
-
-    `leads_for_sure` uses them. The member may be this one or a peer.
-    """
+    """The status fields that `leads_for_sure` needs. They may describe this member or a peer."""
 
     @property
     def established(self) -> bool:
@@ -48,10 +42,7 @@ class ReportedQuorum(Protocol):
 
     @property
     def quorum_left_ms(self) -> Milliseconds:
-        """Milliseconds until the leader's last contact with a quorum expires. The leader then steps down.
-
-        0 if the member is not the leader.
-        """
+        """See `NodeStatus.quorum_left_ms`."""
 
 
 def leads_for_sure(status: ReportedQuorum) -> bool:

@@ -128,10 +128,7 @@ class SnapshotManager:
         """Number of log entries that were applied since the latest complete snapshot."""
         self._bytes_since = 0
         self._paced_bytes = 0
-        """Value of `_bytes_since` when snapshot chunks were last queued.
-
-        The difference from the current value is the log's growth since then.
-        """
+        """Value of `_bytes_since` when snapshot chunks were last queued."""
         self._covered = (0, 0)
         """Count and total bytes of the log entries that the snapshot in progress adds to the previous snapshot."""
         self._writer: _SnapshotWriter | None = None
@@ -195,11 +192,6 @@ class SnapshotManager:
         )
 
     def _is_allowed(self, consensus: Consensus, index: Index, now: Instant) -> bool:
-        """Return whether this node may start a snapshot now.
-
-        It may not while it receives a snapshot from the leader, or if the volume's snapshot already covers `index`.
-        While it sends its last snapshot to a peer, it may start a new one only if `is_overdue` is true.
-        """
         last = consensus.state.snapshot
         if consensus.is_receiving_snapshot or (last is not None and last.index >= index):
             return False
@@ -214,10 +206,7 @@ class SnapshotManager:
         )
 
     def is_overdue(self) -> bool:
-        """Return whether a new snapshot is urgent, because the log has grown very large or disk space is scarce.
-
-        An urgent snapshot starts even while a peer is still receiving the previous snapshot.
-        """
+        """Return whether a new snapshot is urgent (see `OVERDUE_FACTOR`), because of the log's size or scarce space."""
         return self._has_reached(OVERDUE_FACTOR) or self._frees_scarce_space
 
     def _has_reached(self, times: int) -> bool:
@@ -236,9 +225,7 @@ class SnapshotManager:
         self._paced_bytes = self._bytes_since
 
     def next_writes(self) -> list[tuple[SnapshotReceipt, Write]]:
-        """Return the next volume writes for the snapshot in progress.
-
-        Each comes with a receipt, to pass to `persisted` when the write completes.
+        """Return the next volume writes for the snapshot in progress, each with its receipt for `persisted`.
 
         The list is empty if no snapshot is in progress, or if the previous writes are not on stable storage yet.
         """

@@ -112,10 +112,7 @@ class TraceWriter:
     """Writes a trace file. If a write fails, recording stops and the node continues."""
 
     def __init__(self, path: Path, start: TraceStart, max_bytes: int = MAX_TRACE_BYTES) -> None:
-        """Create the trace file at `path`. If that file already exists, first rename it by appending `.1`.
-
-        Raises `TraceNotWritable`.
-        """
+        """Create the trace file at `path`. Raises `TraceNotWritable`."""
         try:
             if path.exists():
                 path.replace(path.with_name(path.name + ".1"))
@@ -168,11 +165,7 @@ def encode_frame(frame: TraceFrame) -> bytes:
 
 
 class OutputDigest:
-    """A running checksum (CRC-32) of a `Driver`'s outputs, used to verify that a replay matches the recording.
-
-    It covers return values, exceptions and the results of connection checks. The first call with a different checksum
-    is the first that behaves differently.
-    """
+    """A running CRC-32 of a `Driver`'s return values, exceptions and connection checks, which verifies a replay."""
 
     def __init__(self) -> None:
         self.digest = 0

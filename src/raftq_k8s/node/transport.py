@@ -29,10 +29,7 @@ class ProposalRejected(msgspec.Struct, frozen=True, array_like=True, gc=False, t
 
 
 class ProposalUnknown(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="unknown"):
-    """Reports that a command was submitted, but that this node could not confirm whether it was committed.
-
-    The command may have taken effect, may do so later, or may never do so.
-    """
+    """Outcome of a submitted command that may have taken effect, may do so later, or may never do so."""
 
 
 ProposalOutcome: TypeAlias = CommandResult | ProposalRejected | ProposalUnknown

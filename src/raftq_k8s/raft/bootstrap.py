@@ -116,11 +116,7 @@ class Bootstrap:
         self._decide_without_external_record()
 
     def handshake(self, hello: Hello) -> Rejection | None:
-        """Process the handshake message of a peer. Return `None` to accept the peer, or the reason for rejecting it.
-
-        A peer is rejected if it has this node's own name, has an invalid bootstrap record, or belongs to a cluster
-        other than `BootstrapRule.only_cluster`.
-        """
+        """Process the handshake message of a peer. Return `None` to accept the peer, or the reason for rejecting it."""
         identity, record = hello.identity, hello.bootstrap_record
         name = identity.member
         if name == self._identity.member:
@@ -186,10 +182,7 @@ class Bootstrap:
         return frozenset(Member(each.member, each.incarnation) for each in blank)
 
     def record_looked_up(self, lookup: RecordLookup) -> None:
-        """Process the result of reading the bootstrap record from the ConfigMap.
-
-        This node adopts the record if the record lists its name and incarnation.
-        """
+        """Process the result of reading the bootstrap record from the ConfigMap."""
         self._lookup = lookup
         match lookup:
             case RecordFound(record=record):

@@ -154,10 +154,7 @@ class RaftConfig(msgspec.Struct, frozen=True):
 
     @property
     def round_interval(self) -> Milliseconds:
-        """Maximum time in milliseconds between two heartbeats of the leader.
-
-        It is `heartbeat` or 25% of the minimum election timeout, whichever is shorter.
-        """
+        """Maximum time in milliseconds between two heartbeats of the leader."""
         return min(self.heartbeat, self.minimum_election_timeout / 4)
 
 

@@ -269,22 +269,13 @@ class Consensus:
         election.leader_connection_lost(self.state, peer, now)
 
     def peer_crashed(self, process: Identity, now: Instant) -> None:
-        """Handle evidence that a peer's process has exited.
-
-        If the process was the leader, this node starts an election early, unless `lease_reads` is enabled. There are
-        two kinds of evidence: the process's address refuses connections after its connection closed, or a later process
-        has opened its volume.
-        """
+        """Handle evidence that a peer's process has exited. `crash_evidence` says what counts, and what it changes."""
         self._check_deadlines(now)
         if crash_evidence.accept(self.state, process, now):
             election.leader_crashed(self.state, process.member, now)
 
     def rejected_by(self, peer: Identity, rejection: Rejection, now: Instant) -> None:
-        """Handle a peer's rejection of this node's handshake.
-
-        This node stops taking part in Raft if its own cluster rejected it as `removed`, `stale-process` or
-        `rolled-back`.
-        """
+        """Handle a peer's rejection of this node's handshake. `handshake` says which rejections fence this node."""
         self._check_deadlines(now)
         handshake.rejected_by(self.state, peer, rejection, now)
 

@@ -43,12 +43,7 @@ def on_leader_contact(state: RaftState, process: Identity) -> None:
 
 
 def accept(state: RaftState, process: Identity, now: Instant) -> bool:
-    """Handle a report that the leader `process` has crashed, by letting this node vote early. Return `False` if the
-    report is ignored.
-
-    The report is ignored if, for example, `process` is not the last known leader or `lease_reads` is enabled. A vote
-    refusal period that began with an earlier leader or with this node's restart still applies.
-    """
+    """Let this node vote early, because the leader `process` has crashed. Return `False` if the report is ignored."""
     evidence = state.crash_evidence
     suspected = evidence.wrongly_suspected.get(process.member)
     if (

@@ -133,11 +133,7 @@ def leader_crashed(state: RaftState, leader: MemberId, now: Instant) -> None:
 
 
 def _campaign_in_turn(state: RaftState, lost: MemberId, now: Instant) -> None:
-    """Schedule an early election after the loss of the leader `lost`.
-
-    To avoid split votes, each voter adds a delay: `TURN` for each voter before it in name order, plus its own disk sync
-    time.
-    """
+    """Schedule an early election after the loss of the leader `lost`."""
     turn = _rank(state, lost) * TURN + _own_sync_time(state, now)
     state.election_at = min(state.election_at, max(now, state.refuse_votes_until) + turn)
 
@@ -175,10 +171,7 @@ def start_pre_vote(state: RaftState, now: Instant, on_behalf_of: MemberId | None
 
 
 def on_timeout_now(state: RaftState, message: TimeoutNow, now: Instant) -> None:
-    """Start an election, because the leader is transferring leadership to this node. The pre-vote is skipped.
-
-    The message is ignored if this node may not campaign or the transfer was cancelled.
-    """
+    """Start an election, because the leader is transferring leadership to this node. The pre-vote is skipped."""
     if not transfer.may_campaign_now(state, message, now):
         state.count_ignored("timeout-now")
         return
@@ -282,10 +275,7 @@ def _become_leader(state: RaftState, on_behalf_of: MemberId | None, now: Instant
 
 
 def on_vote_request(state: RaftState, request: VoteRequest, now: Instant) -> None:
-    """Grant or refuse a vote or pre-vote.
-
-    A node that recently heard from a leader refuses, unless the request belongs to a leadership transfer.
-    """
+    """Grant or refuse a vote or pre-vote."""
     if request.incarnation != state.identity.incarnation:
         state.count_ignored("incarnation")
         return

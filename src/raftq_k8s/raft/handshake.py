@@ -87,11 +87,7 @@ def peer_lost(state: RaftState, peer: MemberId) -> None:
 
 
 def rejected_by(state: RaftState, peer: Identity, rejection: Rejection, now: Instant) -> None:
-    """Handle a peer's rejection of this node's handshake. Some rejections make this process stop taking part in Raft.
-
-    That happens if the peer belongs to the same cluster, and the rejection is `removed`, `stale-process` or
-    `rolled-back`.
-    """
+    """Fence this process if a peer of its own cluster has rejected it as removed, stale or rolled back."""
     if peer.cluster == state.identity.cluster and rejection.kind in _FENCING_REJECTIONS:
         state.fence(rejection, now)
         state.discard_messages()

@@ -145,10 +145,7 @@ def on_join_request(state: RaftState, request: JoinRequest, now: Instant) -> Non
 
 
 def _add_or_replace(state: RaftState, leader: Leader, member: Member, now: Instant) -> str:
-    """Try to add `member` as a learner. Return the status text for the response to its join request.
-
-    If the cluster has an earlier incarnation of the same name, the new one replaces it.
-    """
+    """Try to add `member` as a learner. Return the status text for the response to its join request."""
     if not state.configuration.includes(member):
         previous = state.configuration.incarnations.get(member.name)
         if previous is not None and state.paused:
@@ -204,10 +201,7 @@ def manage_members(state: RaftState, now: Instant) -> None:
 
 
 def _due_changes(state: RaftState, leader: Leader, now: Instant) -> list[ConfigurationChange]:
-    """Return the automatic membership changes that are due, most urgent first.
-
-    The order is: removals, promotions of learners, replacements of dead voters, and raising the cluster version.
-    """
+    """Return the automatic membership changes that are due, most urgent first."""
     due: list[ConfigurationChange] = [
         membership.RemoveMember(member) for member in state.removal_requests if state.configuration.includes(member)
     ]
@@ -223,10 +217,7 @@ def _due_changes(state: RaftState, leader: Leader, now: Instant) -> list[Configu
 
 
 def _promotable_learners(state: RaftState, leader: Leader, now: Instant) -> list[Member]:
-    """Return the learners that may become voters: they have caught up, and their removal has not been requested.
-
-    The learner that caught up first comes first.
-    """
+    """Return the learners that may become voters: they have caught up, and their removal has not been requested."""
     names = [name for name in state.configuration.learners if reconfiguration.has_caught_up(state, leader, name, now)]
     names.sort(key=lambda name: (leader.catch_up_rounds[name].caught_up_since, name))
     return [member for member in map(state.member, names) if member not in state.removal_requests]

@@ -26,10 +26,7 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import FOREVER, NEVER, Index, Instant, MemberId, Milliseconds
 
 DRIFT_ALLOWANCE = 0.9
-"""Safety factor for clock drift.
-
-When a peer promises to refuse votes for some time, the leader relies on only this fraction of that time.
-"""
+"""Fraction of a peer's vote refusal period on which the leader relies. The rest allows for clock drift."""
 
 
 def on_leader_contact(state: RaftState, leader: MemberId, now: Instant) -> None:
@@ -47,11 +44,7 @@ def on_leader_contact(state: RaftState, leader: MemberId, now: Instant) -> None:
 
 
 def refuse_votes_after_restart(state: RaftState, now: Instant) -> None:
-    """Make a node that has just started refuse all votes for a while.
-
-    The previous process may have promised that to a leader. The node waits for the refusal period that is
-    stored on its volume, or for the configured one if that is longer.
-    """
+    """Make a node that has just started refuse all votes, because its previous process may have promised that."""
     period = max(state.longest_refusal_period, state.config.vote_refusal_period)
     state.refuse_forced_votes_until = state.refuse_votes_until = now + period
     state.reset_election_timer(now)

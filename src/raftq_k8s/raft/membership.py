@@ -41,11 +41,6 @@ class BootstrapRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_valid(self) -> bool:
-        """Whether the bootstrap record is well formed.
-
-        It must list at least one member, and the names must be unique and non-empty. `first_term` must be between 1 and
-        `MAX_TERM_JUMP`.
-        """
         names = {member.name for member in self.members}
         each_once = len(names) == len(self.members) > 0 and "" not in names
         return each_once and 0 < self.first_term <= MAX_TERM_JUMP
@@ -226,9 +221,6 @@ def leave_joint_configuration(membership: Membership) -> Membership:
 
 
 def add_tombstones(tombstones: tuple[Member, ...], removed: tuple[Member, ...]) -> tuple[Member, ...]:
-    """Return `tombstones` with the `removed` members appended. If the result has more than `MAX_TOMBSTONES` members,
-    the oldest are dropped.
-    """
     return (*tombstones, *removed)[-MAX_TOMBSTONES:]
 
 
@@ -346,7 +338,6 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
 
     @property
     def is_valid(self) -> bool:
-        """Whether the member name is not empty and all numbers are within range."""
         versions = 0 <= self.protocol_min <= self.protocol_max <= MAX_TERM_JUMP
         return versions and self.identity.is_valid and min(self.term, self.last_index) >= 0
 

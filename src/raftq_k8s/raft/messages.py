@@ -320,11 +320,7 @@ def _is_duration(duration: Milliseconds) -> bool:
 
 
 def _is_valid_transfer_vote(request: VoteRequest) -> bool:
-    """Return whether the request's `transfer_id` is valid.
-
-    The id 0 is always valid. A positive id marks a leadership transfer. It is valid only if the request is not a
-    pre-vote and its term is above 1.
-    """
+    """Return whether the request belongs to no leadership transfer, or is a real vote in a term above 1."""
     return request.transfer_id == 0 or (request.transfer_id > 0 and not request.pre_vote and request.term > 1)
 
 

@@ -106,12 +106,7 @@ def _present(state: RaftState) -> dict[MemberId, Hello]:
 
 
 def _is_obstacle(state: RaftState, hello: Hello) -> bool:
-    """Return whether this newly recovered or restored cluster must delay its first election because of a peer.
-
-    `hello` is the handshake message of that peer, which belongs to another cluster. The peer blocks the election unless
-    the recovery removed it and it has started no cluster of its own since, or it has a higher name and is also waiting
-    for its first election.
-    """
+    """Return whether the sender of `hello` delays this new cluster's first election, under rule 1 of this module."""
     peer, record = hello.identity, hello.bootstrap_record
     if record is None:
         return True

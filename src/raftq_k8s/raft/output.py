@@ -213,8 +213,7 @@ class Outbox:
         """Return the newly queued messages if all disk writes are synced. Otherwise hold them until the latest write is
         synced, and return an empty list.
 
-        At most `MAX_HELD_MESSAGES` messages are held. Any further message is discarded, and the callback `dropped` is
-        called once for it. A `PeerAccepted` is never discarded.
+        `dropped` is called for each message that is discarded (see `MAX_HELD_MESSAGES`).
 
         Call this only after every pending change has been included in a write.
         """
@@ -239,11 +238,7 @@ class Outbox:
                 self._under_way.popleft()
 
     def sync_time(self, now: Instant) -> Milliseconds:
-        """Estimate how many milliseconds this node's disk takes to sync a write. Return 0 if nothing has been written
-        yet.
-
-        This is the duration of the last synced write, or the age of the oldest unsynced write if that is longer.
-        """
+        """Estimate how many milliseconds this node's disk takes to sync a write. Return 0 before the first write."""
         return max(self.last_sync_time, self.write_age(now))
 
     def write_age(self, now: Instant) -> Milliseconds:

@@ -285,9 +285,7 @@ class Follower:
 
 
 class PreCandidate:
-    """Role of a node during a pre-vote (Raft dissertation §9.6). The node asks whether it could win an election, and
-    increments its term only if it could.
-    """
+    """Role of a node that asks whether it could win an election, in a pre-vote (Raft dissertation §9.6)."""
 
     __slots__ = ("on_behalf_of", "voters_sync_time", "votes")
 
@@ -351,11 +349,7 @@ class Leader:
         self.quorum_until: Instant = NEVER
         """Cached result of `lease.quorum_until`. Call that function instead of reading this attribute."""
         self.lease_refusals: dict[MemberId, Instant] = {}
-        """For each peer, the expiry time of its promise not to vote for another leader. The leader lease is computed
-        from these times.
-
-        Only `firm` responses to heartbeats after `lease_after_round` count.
-        """
+        """Like `refusals`, but only from `firm` responses to rounds after `lease_after_round`. The lease uses these."""
         self.lease_after_round = 0
         """Sequence number of the last heartbeat that must not extend the leader lease.
 

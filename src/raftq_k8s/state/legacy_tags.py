@@ -29,12 +29,7 @@ def _retagged(tag: str, *fields: object) -> list[object]:
 
 
 def with_todays_replies(frame: bytes) -> bytes:
-    """Convert a snapshot frame that the first 0.1.0 release wrote to the current format.
-
-    Only the type tags of the replies that are stored in client sessions change.
-
-    A frame without sessions is returned unchanged. Raises `msgspec.DecodeError`.
-    """
+    """Convert the tags of the sessions' replies in a snapshot frame. Raises `msgspec.DecodeError`."""
     match msgspec.msgpack.decode(frame):
         case ["sessions", [*sessions]]:
             renewed = [

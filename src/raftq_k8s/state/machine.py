@@ -45,10 +45,7 @@ class ApplicationHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
     term: int
     holder: str
     stops_within_ms: int
-    """Milliseconds that the application may need to stop.
-
-    The next leader must wait this long, unless the application is reported as stopped.
-    """
+    """See `ApplicationStarting.stops_within_ms`."""
 
 
 UNKNOWN_HOLDER: Final = "unknown"

@@ -77,10 +77,7 @@ class SessionTable:
     def __init__(self, limit: int = MAX_SESSIONS, timeout_ms: int = SESSION_TIMEOUT_MS) -> None:
         self.limit, self.timeout_ms = limit, timeout_ms
         self.log_time = 0
-        """Time in milliseconds that is used to expire sessions.
-
-        Only `AdvanceTime` commands in the Raft log advance this replicated clock, so it is the same on all members.
-        """
+        """The replicated clock that expires sessions, in milliseconds. Only `AdvanceTime` commands advance it."""
         self._sessions: dict[int, ClientSession] = {}
 
     def __len__(self) -> int:
@@ -114,11 +111,7 @@ class SessionTable:
     def apply_once(
         self, command: commands.SessionCommand, apply: Callable[[], commands.DocumentResult]
     ) -> commands.DocumentResult | commands.SessionRejection:
-        """Execute a session's command by calling `apply`, and store the result. For a retry, return the stored result.
-
-        Return a rejection if the session is unknown, or if the sequence number is too old or was used for another
-        command.
-        """
+        """Execute a session's command with `apply`, and store the result. For a retry, return the stored result."""
         session = self._sessions.get(command.session)
         if session is None:
             return commands.UnknownSession(command.session)

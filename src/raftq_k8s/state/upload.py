@@ -38,5 +38,4 @@ class Upload:
 
 
 def is_finished(command: UploadCommand, result: DocumentResult) -> bool:
-    """Return whether `command` is a `FinishUpload` that succeeded."""
     return isinstance(command, FinishUpload) and isinstance(result, Applied)

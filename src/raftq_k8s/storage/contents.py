@@ -28,10 +28,7 @@ class VolumeContents(NamedTuple):
 
     @property
     def end(self) -> DurablePosition:
-        """How far the database has been written. The position is used to check for lost data.
-
-        If it is behind the position in the watermark file, the volume has lost data.
-        """
+        """How far the database has been written. If that is behind the watermark, the volume has lost data."""
         return DurablePosition(self.batch, self.log_table.last_index, self.log_table.checksum)
 
 

@@ -159,12 +159,7 @@ class Database:
         return [*removed, schema.write_log_base(LogBase(self._log.start, snapshot), batch)]
 
     def advance_watermark(self) -> None:
-        """Record the last committed transaction in the file `raftq.watermark`.
-
-        The next startup uses that file to detect data loss.
-
-        Writes are acknowledged before this call, so the watermark may lag behind them.
-        """
+        """Record the last committed transaction in the watermark file (see `integrity.py`)."""
         self._with_reserve(self._write_watermark)
 
     def probe(self) -> None:
@@ -225,11 +220,7 @@ class Database:
             self._wal_bytes = self._checkpoint_bytes  # the file gets shorter with the next checkpoint
 
     def _count_unneeded_pages(self) -> int:
-        """Return how many free database pages can be released to the file system. Zero or less means none.
-
-        If the disk is full, all free pages can be released. Otherwise `KEPT_PAGES` plus twice the number of used pages
-        are kept for new log entries and the next snapshot.
-        """
+        """Return how many free pages can be released (see `KEPT_PAGES`). Zero or less means none."""
         pages, free = schema.read_page_counts(self._connection)
         return free if self.is_full else free - 2 * (pages - free) - disk_space.KEPT_PAGES
 
@@ -422,8 +413,5 @@ def _transactions(writes: Sequence[Write]) -> Iterator[Sequence[Write]]:
 
 
 def checkpoint_bytes(incarnation: Incarnation) -> int:
-    """Return the size, in bytes, at which this volume's SQLite write-ahead log triggers a checkpoint.
-
-    The size is derived from the volume's random ID (`incarnation`), so that members checkpoint at different times.
-    """
+    """Return this volume's own limit of SQLite's write-ahead log, in bytes (see `CHECKPOINT_BYTES`)."""
     return CHECKPOINT_BYTES // 2 + crc32(incarnation.encode()) % CHECKPOINT_BYTES

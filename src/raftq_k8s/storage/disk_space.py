@@ -73,11 +73,7 @@ _ZEROS = bytes(1 << 16)
 
 
 def is_disk_full(error: BaseException, directory: Path) -> bool:
-    """Return whether `error` was caused by a lack of disk space in `directory`.
-
-    SQLite sometimes reports only that a write or sync failed. This function then writes a small test file to find out
-    whether the disk is full.
-    """
+    """Return whether `error` was caused by a lack of disk space in `directory`. This may write a probe file there."""
     if isinstance(error, sqlite3.Error):
         code = getattr(error, "sqlite_errorcode", None)
         return code == sqlite3.SQLITE_FULL or (code in _FAILED_WRITES and not _has_space(directory))
@@ -196,10 +192,7 @@ class GarbagePace:
         self._size_bytes = 0
 
     def steps_due(self, batch_bytes: int) -> int:
-        """Record a commit of `batch_bytes` bytes, and return how many cleanup steps should run now.
-
-        Each step deletes a limited number of obsolete database rows.
-        """
+        """Record a commit of `batch_bytes` bytes, and return how many steps of deleting obsolete rows are due."""
         self._batches += 1
         self._size_bytes += batch_bytes
         due = max(self._batches // _BATCHES_PER_STEP, self._size_bytes // _BYTES_PER_STEP)

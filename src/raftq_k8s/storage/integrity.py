@@ -74,12 +74,7 @@ def run_checksum(first: Index, batch: BatchNumber, summary: bytes, run: bytes, p
 
 
 def base_checksum(base: Index, term: Term, previous: Checksum) -> Checksum:
-    """Return the initial checksum for a Raft log whose entries have all been discarded.
-
-    The log restarts after index `base`.
-
-    The checksum of the first new log row continues from this value.
-    """
+    """Return the checksum from which the chain continues if a discarded log restarts after the index `base`."""
     return Checksum(crc32(_BASE.pack(base, term), previous))
 
 
@@ -94,10 +89,7 @@ def row_checksum(table: str, *fields: str | int | bytes | None) -> Checksum:
 
 
 class DurablePosition(msgspec.Struct, frozen=True, gc=False):
-    """How far a volume has been written.
-
-    The position consists of the number of the last transaction, the last log index, and the checksum of the log.
-    """
+    """How far a volume has been written: its last transaction, its last log index and the checksum of its log."""
 
     batch: BatchNumber
     last_index: Index
@@ -108,13 +100,7 @@ EMPTY_POSITION = DurablePosition(BatchNumber(0), NO_INDEX, Checksum(0))
 
 
 def describe_loss(found: DurablePosition, watermark: DurablePosition) -> str | None:
-    """Check whether the database has lost writes. If so, return a text that says where the database ends.
-
-    Otherwise return `None`.
-
-    `found` is the last write in the database, and `watermark` is the last write that was recorded in the separate
-    watermark file. The description is meant for an error message.
-    """
+    """Return a text that says where the database ends (`found`) if it has lost writes, and otherwise `None`."""
     if found.batch < watermark.batch:
         return f"the database now ends at transaction {found.batch} (Raft log index {found.last_index})"
     if found.batch == watermark.batch and found != watermark:
@@ -123,9 +109,7 @@ def describe_loss(found: DurablePosition, watermark: DurablePosition) -> str | N
 
 
 def read_watermark(directory: Path) -> DurablePosition | None:
-    """Return how far the database had been written, according to the separate watermark file.
-
-    Return `None` if that file does not exist.
+    """Return the watermark, or `None` if its file does not exist.
 
     The file has two slots, and the newer valid one is used. Raises `VolumeUnusable` if both are damaged.
     """
@@ -145,10 +129,7 @@ def read_watermark(directory: Path) -> DurablePosition | None:
 
 
 def create_watermark(directory: Path) -> None:
-    """Create the watermark file of a new volume. That file records how far the database has been written.
-
-    The file is created atomically. The caller must sync the directory afterwards.
-    """
+    """Create the watermark file of a new volume atomically. The caller must sync the directory afterwards."""
     new = directory / f"{WATERMARK_FILE}.new"
     with new.open("wb") as file:
         file.write(_encode(EMPTY_POSITION) * 2)
@@ -175,9 +156,7 @@ class WatermarkFile:
         self._older_slot = int(second is None or (first is not None and first.batch > second.batch))
 
     def advance(self, position: DurablePosition) -> None:
-        """Record in the watermark file that the database has been written up to `position`.
-
-        The file holds two records, and the older one is overwritten.
+        """Overwrite the older slot of the watermark file with `position`.
 
         The database must already be on stable storage up to `position`. Raises `OSError`.
         """

@@ -30,9 +30,7 @@ _decode_run = msgspec.msgpack.Decoder(list[Entry]).decode
 
 
 class RunSummary(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Metadata about the log entries that are stored together in one database row.
-
-    It holds their last index, the first index of each term, and the membership changes.
+    """The last index, the first index of each term, and the membership changes of the entries in one row.
 
     It is stored separately from the entries, so that startup need not decode them.
     """
@@ -143,12 +141,7 @@ class LogTable:
                 raise _damaged_after(self.start.base) from None
 
     def load(self, first: Index, last: Index, max_bytes: int) -> tuple[Entry, ...]:
-        """Return the log entries with indexes `first` through `last`, limited to `max_bytes` in total.
-
-        The first entry is returned even if it exceeds the limit.
-
-        The result is empty if `first` is not in the log. Raises `DamagedRecord`.
-        """
+        """Read entries as `OpenVolume.load` does, or none if `first` is not in the log. Raises `DamagedRecord`."""
         if not self.start.base < first <= self.last_index:
             return ()
         return entries_within(self._from(first, last), max_bytes)
@@ -222,10 +215,7 @@ class LogTable:
         return [("DELETE FROM entries WHERE first > ?", (index,))]
 
     def delete_garbage(self, steps: int) -> Statement | None:
-        """Return an SQL statement that deletes some of the compacted log rows, or `None` if none are left.
-
-        `steps` multiplies the limits `STEP_ROWS` and `STEP_BYTES` of `disk_space.py`.
-        """
+        """Return an SQL statement that deletes some of the compacted log rows, or `None` if none are left."""
         if not self.has_garbage:
             return None
         last = disk_space.last_key_of_steps(
@@ -260,9 +250,7 @@ def _summary_of(run: Sequence[Entry]) -> RunSummary:
 
 
 def _term_starts_after(base: Index, starts: list[TermStart]) -> tuple[TermStart, ...]:
-    """Return `starts` without the terms that were compacted away.
-
-    `starts` lists the first log index of each term, and `base` is the last compacted index.
+    """Return `starts` without the terms that were compacted away, up to the index `base`.
 
     A term that spans `base` is reported as starting at `base + 1`.
     """

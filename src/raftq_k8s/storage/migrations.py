@@ -28,10 +28,7 @@ from raftq_k8s.storage.integrity import DurablePosition, describe_loss
 
 
 class DataLost(Exception):
-    """The database has lost writes that were already committed. The message says where the database now ends.
-
-    The loss is detected by comparing the database with the watermark file.
-    """
+    """The database is behind its watermark, so it has lost writes. The message says where the database now ends."""
 
 
 def migrate(connection: sqlite3.Connection, path: Path, watermark: DurablePosition) -> None:

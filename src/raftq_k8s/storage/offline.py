@@ -40,12 +40,7 @@ ARCHIVE_FOLDER = "archive"
 _FILES = (DATABASE_FILE, DATABASE_FILE + "-wal", WATERMARK_FILE, EARLIER_WATERMARK_FILE)
 _COPY_PREFIX = "raftq-copy-"
 _JOURNAL = "raftq.archiving"
-"""Name of the marker file that exists while a volume is being archived.
-
-The file contains the name of the destination folder.
-
-The file allows the move to be completed after a crash.
-"""
+"""Name of the journal file, which holds the name of the destination folder while a volume is being archived."""
 
 _LOCK_START, _LOCK_BYTES = (1 << 30) + 2, 510
 """Offset and length of the bytes in a database file that SQLite uses for its read lock."""
@@ -378,7 +373,6 @@ def _finish_move(directory: Path, folder_name: str) -> Path:
 
 
 def _make_folder(folder: Path) -> None:
-    """Create `folder` if it does not exist. Also create its parent (the `archive` directory) if necessary."""
     for each in (folder.parent, folder):
         if not each.exists():
             each.mkdir()

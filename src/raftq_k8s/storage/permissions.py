@@ -24,12 +24,9 @@ class VolumeAccessDenied(VolumeUnusable):
 
 
 def share_with_group(path: Path) -> None:
-    """Set the mode of a new file or directory.
+    """Give the owner and the group access to a new file or directory, and deny it to other users.
 
-    The owner and the group can read and write it; other users get no access.
-
-    A file gets mode 0660. A directory gets mode 0770 and keeps its setgid bit. A failure is ignored, because some file
-    systems do not support modes.
+    A directory keeps its setgid bit. A failure is ignored, because some file systems do not support modes.
     """
     mode = path.stat().st_mode
     with suppress(OSError):

@@ -59,10 +59,7 @@ GetAppliedData: TypeAlias = Callable[[], tuple[Index, Any]]
 
 
 class _PersistedState(msgspec.Struct, frozen=True, rename="camel"):
-    """A node's Raft state in the form that is passed to a persist agent.
-
-    It is stored in the `raft` field of `RaftPersistentData`, together with a checksum.
-    """
+    """A node's Raft state, as it is stored with a checksum in the field `raft` of `RaftPersistentData`."""
 
     format: int
     member: MemberId

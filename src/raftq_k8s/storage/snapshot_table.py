@@ -109,10 +109,7 @@ class SnapshotTable:
         return bytes(read)
 
     def delete_garbage(self, steps: int) -> Statement | None:
-        """Return an SQL statement that deletes some of the obsolete snapshot chunks, or `None` if none are left.
-
-        `steps` multiplies the limits `STEP_ROWS` and `STEP_BYTES` of `disk_space.py`.
-        """
+        """Return an SQL statement that deletes some of the obsolete snapshot chunks, or `None` if none are left."""
         if not self.has_garbage:
             return None
         alive = (

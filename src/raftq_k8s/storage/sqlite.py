@@ -241,22 +241,13 @@ class SqliteVolume:
             log.warning("a test write to volume %s failed (%s); check the disk", self._directory, failure.__cause__)
 
     def _wait_timeout_s(self, database: Database) -> float:
-        """Return how long the storage thread may wait for work, in seconds.
-
-        After that time, it deletes obsolete rows or checks the disk space.
-
-        Return infinity if it may wait indefinitely.
-        """
+        """Return the seconds for which the storage thread may wait for work before it must call `_maintain`."""
         if database.has_garbage:
             return IDLE_S
         return SPACE_CHECK_S if self._space.free_bytes < PLENTY_BYTES else math.inf
 
     def _maintain(self, database: Database, pace: GarbagePace, batch: _WorkBatch) -> None:
-        """Do any database maintenance that is due. This runs after each batch of work and after each idle period.
-
-        This may recreate the reserve file, checkpoint the database, delete some obsolete rows and measure the free
-        space.
-        """
+        """Do any database maintenance that is due. This runs after each batch of work and after each idle period."""
         if database.is_full:
             database.restore_reserve()
         database.checkpoint()

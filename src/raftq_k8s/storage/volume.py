@@ -161,11 +161,7 @@ class VolumeState:
         return self.entries[index - self.base - 1].term if self.base < index <= self.last_index else None
 
     def open(self, tail_bytes: int) -> Restored:
-        """Return the state from which a node starts, as `Volume.open` does.
-
-        This increments the generation (the number of times the volume has been opened) and discards any incomplete
-        snapshot.
-        """
+        """Do what `Volume.open` does, and discard any incomplete snapshot."""
         self._incomplete = None
         self.generation = Generation(self.generation + 1)
         tail = len(self.entries) - len(entries_within(reversed(self.entries), tail_bytes))

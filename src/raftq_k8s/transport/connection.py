@@ -122,10 +122,7 @@ class PeerWebSocket:
         raise ConnectionClosed
 
     async def receive_hello(self) -> Hello:
-        """Receive the peer's first frame, and return the `Hello` message in it.
-
-        Raises `InvalidFrame` if the frame contains anything else, or `ConnectionClosed`.
-        """
+        """Return the `Hello` in the peer's first frame. Raises `InvalidFrame` or `ConnectionClosed`."""
         match await self.receive():
             case [Hello() as hello]:
                 return hello

@@ -97,10 +97,7 @@ class SendQueue:
         return sum(not self._put(message) for message in messages)
 
     def put_hello_frame(self, messages: Sequence[Hello]) -> None:
-        """Queue a handshake frame, even if the queue is full.
-
-        The frame contains either one `Hello`, or no messages to confirm that the peer's `Hello` was accepted.
-        """
+        """Queue a handshake frame, with one `Hello` or without messages, even if the queue is full."""
         self._finish_frame()
         self._append_finished(_encoder.encode(messages), len(messages))
 

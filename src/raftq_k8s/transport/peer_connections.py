@@ -116,11 +116,7 @@ class PeerState:
         return None if has_moved else self.answered.address.host
 
     def known_addresses(self) -> list[HostPort]:
-        """Return the peer's addresses that are known without a DNS lookup.
-
-        These are the address at which this node last reached the peer, the address of its pod, and the remote host of
-        the current connection.
-        """
+        """Return the peer's addresses that are known without a DNS lookup (see `dialer.py`)."""
         known = [self.answered.address] if self.answered else []
         if self.address is not None:
             source = self.preferred.websocket.remote_host if self.preferred else None

@@ -38,10 +38,7 @@ class _EventBusPeer(msgspec.Struct, eq=False):
     """Whether the peer was announced after its removal, and has not been accepted since."""
     last_heard_at: Instant = 0.0
     accepted: Identity | None = None
-    """Identity of the peer's process whose handshake this node last accepted.
-
-    It is `None` until a handshake is accepted, and is reset to `None` when the connection is lost.
-    """
+    """Identity of the peer's process whose handshake this node has accepted, or `None` without a connection."""
     accepts_us: bool = False
     rejection: Rejection | None = None
     disk_full: bool = False
@@ -230,10 +227,7 @@ class EventBusTransport:
         peer.accepts_us = rejection is None
 
     def _handshake_finished(self, sender: Identity, respond: bool, result: "asyncio.Future[Rejection | None]") -> None:
-        """Process this node's decision to accept or reject a peer's handshake.
-
-        An accepted peer is recorded. If `respond` is true, the decision is also sent to the peer.
-        """
+        """Record this node's decision about a peer's handshake. If `respond` is true, also send it to the peer."""
         if self._receiver is None or result.cancelled():
             return
         peer = self._peers[sender.member]
