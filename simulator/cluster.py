@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from raftq_k8s.raft.bootstrap import BootstrapRule, lowest_name_rule
+from raftq_k8s.raft.bootstrap import BootstrapRule
 from raftq_k8s.raft.election import MAX_DISK_ALLOWANCE
 from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds, Term
@@ -43,7 +43,8 @@ class SimulatedCluster:
         self.term_history = TermHistory(self.observer)
         names = tuple(MemberId(f"n{number}") for number in range(len(plan.configs)))
         initial = names[: plan.initial_members]
-        self._bootstrap_rule, self._join_rule = lowest_name_rule(initial), BootstrapRule(initial, None)
+        self._bootstrap_rule = BootstrapRule(initial, proposer=initial[0])
+        self._join_rule = BootstrapRule(initial, proposer=None)
         for number, name in enumerate(names):
             node = self._new_node(name, number, host=name)
             node.enabled = number < plan.initial_members

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from raftq_k8s import Raftq, RaftqOptions
 from raftq_k8s.node.snapshots import SnapshotBounds
-from raftq_k8s.raft.bootstrap import lowest_name_rule
+from raftq_k8s.raft.bootstrap import BootstrapRule
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.state.commands import PutKey
 from raftq_k8s.storage.sqlite import SqliteVolume
@@ -32,7 +32,7 @@ class Nodes:
             RaftqOptions(minimum_election_time=1500, maximum_election_time=3000),
             volume=SqliteVolume(directory, name),
             transport=transport,
-            bootstrap_rule=lowest_name_rule(NAMES),
+            bootstrap_rule=BootstrapRule(NAMES, proposer=NAMES[0]),
             snapshots=OFTEN,
         )
         await node.dispatch("serviceStarted", {"node": {"id": name, "time": 1}})

@@ -9,7 +9,7 @@ import pytest
 from raftq_k8s.node.config import NodeConfig
 from raftq_k8s.node.trace import RecordingDriver
 from raftq_k8s.raft import progress
-from raftq_k8s.raft.bootstrap import lowest_name_rule
+from raftq_k8s.raft.bootstrap import BootstrapRule
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.persistence import HardState, Restored
@@ -85,7 +85,7 @@ def trace(tmp_path: Path) -> str:
     record = BootstrapRecord(ClusterId("cluster"), (Member(name, volume),), Term(1))
     restored = Restored(name, volume, Generation(1), record, HardState(), [])
     config = NodeConfig(
-        restored, BootId("boot"), lowest_name_rule((name,)), ClusterId("cluster"), RaftConfig(), 1, "", 10_000
+        restored, BootId("boot"), BootstrapRule((name,), name), ClusterId("cluster"), RaftConfig(), 1, "", 10_000
     )
     driver = RecordingDriver(config, StateMachine(), lambda _: False, 1000.0, tmp_path / "trace")
     while not driver.leadership.established:

@@ -58,14 +58,6 @@ class BootstrapRule(msgspec.Struct, frozen=True):
     """Whether the bootstrap record must be saved in a ConfigMap before it takes effect."""
 
 
-def lowest_name_rule(expected: tuple[MemberId, ...], *, external_record: bool = False) -> BootstrapRule:
-    """Return a bootstrap rule in which the first member of `expected` writes the bootstrap record.
-
-    Every node must pass the members in the same order.
-    """
-    return BootstrapRule(expected, expected[0], external_record=external_record)
-
-
 class NoRecord(msgspec.Struct, frozen=True, tag="none"):
     """Lookup result: the ConfigMap contains no bootstrap record."""
 

@@ -79,7 +79,6 @@ def blocked_reason(state: RaftState, leader: Leader) -> str | None:
 
 def _newest_known_version(state: RaftState) -> int:
     """Return the highest protocol version that no member is known to lack."""
-    assert state.configuration is not None
     known = [versions for name, versions in state.protocol_versions.items() if name in state.configuration.incarnations]
     return min(each.newest for each in (state.config.supported_versions, *known))
 

@@ -14,7 +14,7 @@ from raftq_k8s.features.singletons.coordinator import USUAL_LEASE
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.features.singletons.limits import NamespaceLimits
 from raftq_k8s.features.singletons.tokens.pod_tokens import InvalidPodToken, PodIdentity
-from raftq_k8s.raft.bootstrap import lowest_name_rule
+from raftq_k8s.raft.bootstrap import BootstrapRule
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.transport.websocket import WebsocketTransport
 from raftq_k8s.util.boottime import boottime
@@ -46,7 +46,7 @@ class ElectionMember:
             OPTIONS if len(names) > 1 else RaftqOptions(),
             volume=MemoryVolume(name),
             transport=self.transport,
-            bootstrap_rule=lowest_name_rule(names),
+            bootstrap_rule=BootstrapRule(names, proposer=names[0]),
             http_address=http_address,
         )
         self.elections = Elections(self.node, self.node.options.minimum_election_time, clock=clock, limits=limits)

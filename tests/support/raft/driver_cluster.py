@@ -11,7 +11,7 @@ from raftq_k8s.node.proposals import Proposal, Token
 from raftq_k8s.node.reads import ReadOutcome
 from raftq_k8s.node.snapshots import DEFAULT_SNAPSHOT_BOUNDS, SnapshotBounds
 from raftq_k8s.node.transport import PeerMessage, ProposalOutcome
-from raftq_k8s.raft.bootstrap import BootstrapRule, lowest_name_rule
+from raftq_k8s.raft.bootstrap import BootstrapRule
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.membership import BootstrapRecord, Identity, Member
 from raftq_k8s.raft.output import LoadEntries
@@ -124,7 +124,8 @@ class DriverCluster:
         self.lost: type[PeerMessage] | None = None
         """Messages of this type are lost."""
         self._tokens = 0
-        rule = rule or lowest_name_rule(tuple(map(member, names)))
+        expected = tuple(map(member, names))
+        rule = rule or BootstrapRule(expected, proposer=expected[0])
         self._seeds = count(1)
         self.nodes: dict[str, DriverNode] = {}
         for name in names:

@@ -16,7 +16,6 @@ from raftq_k8s.raft.bootstrap import (
     RecordFound,
     RecordUnavailable,
     VolumeNotRecoverable,
-    lowest_name_rule,
     recover_single_member,
     restore_from_snapshot,
 )
@@ -52,7 +51,9 @@ def hello(name: str, incarnation: str = "first", record: BootstrapRecord | None 
 
 
 def blank(name: str, rule: BootstrapRule | None = None, incarnation: str = "first") -> Bootstrap:
-    return Bootstrap(identity(name, incarnation), rule or lowest_name_rule(NAMES), ClusterId(f"by-{name}"), Term(7))
+    return Bootstrap(
+        identity(name, incarnation), rule or BootstrapRule(NAMES, NAMES[0]), ClusterId(f"by-{name}"), Term(7)
+    )
 
 
 def bootstrapped() -> Bootstrap:
@@ -277,12 +278,14 @@ def test_invalid_record_is_rejected(members: tuple[str, ...], first_term: int, c
 
 
 def test_single_node_bootstraps_at_once() -> None:
-    assert record_of(blank("raftq-0", lowest_name_rule(NAMES[:1]))).members == (Member(NAMES[0], Incarnation("first")),)
+    assert record_of(blank("raftq-0", BootstrapRule(NAMES[:1], NAMES[0]))).members == (
+        Member(NAMES[0], Incarnation("first")),
+    )
 
 
 @pytest.mark.parametrize("external_record", [False, True])
 def test_unexpected_node_only_joins(external_record: bool) -> None:
-    node = blank("raftq-3", lowest_name_rule(NAMES, external_record=external_record))
+    node = blank("raftq-3", BootstrapRule(NAMES, NAMES[0], external_record=external_record))
     for name in NAMES:
         node.handshake(hello(name))
     assert (node.record, node.proposal) == (None, None)
@@ -307,7 +310,7 @@ def test_node_with_chosen_cluster_rejects_others(snapshot: Callable[..., None]) 
 
 # ------------------------------------------------------------------------------------------------------ external record
 
-EXTERNAL = lowest_name_rule(NAMES, external_record=True)
+EXTERNAL = BootstrapRule(NAMES, NAMES[0], external_record=True)
 
 
 def among_all(name: str) -> Bootstrap:
