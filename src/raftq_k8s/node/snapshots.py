@@ -77,35 +77,32 @@ class SnapshotBounds(msgspec.Struct, frozen=True):
 DEFAULT_SNAPSHOT_BOUNDS = SnapshotBounds()
 
 
-class _SnapshotWriter:
+class _SnapshotWriter(msgspec.Struct):
     """Produces the volume writes for one snapshot: one per chunk, and a last one that finalizes the snapshot."""
 
-    def __init__(
-        self, index: Index, term: Term, membership: Membership, chunks: Iterator[bytes], expected_bytes: int
-    ) -> None:
-        self._index = index
-        self._term = term
-        self._membership = membership
-        self._chunks = chunks
-        self.size = 0
-        """Total size, in bytes, of the chunks that `next_write` has returned so far."""
-        self._checksum = 0
-        self._expected_bytes = expected_bytes
-        self.metadata: SnapshotMetadata | None = None
-        """Metadata of the finished snapshot. `None` until `next_write` has returned the last write."""
+    index: Index
+    term: Term
+    membership: Membership
+    chunks: Iterator[bytes]
+    expected_bytes: int
+    size: int = 0
+    """Total size, in bytes, of the chunks that `next_write` has returned so far."""
+    checksum: int = 0
+    metadata: SnapshotMetadata | None = None
+    """Metadata of the finished snapshot. `None` until `next_write` has returned the last write."""
 
     @property
     def bytes_left(self) -> int:
         """Estimated number of snapshot bytes that remain to be written."""
-        return 0 if self.metadata is not None else max(0, self._expected_bytes - self.size)
+        return 0 if self.metadata is not None else max(0, self.expected_bytes - self.size)
 
     def next_write(self) -> Write:
-        data = next(self._chunks, None)
+        data = next(self.chunks, None)
         if data is None:
-            self.metadata = SnapshotMetadata(self._index, self._term, self._membership, self.size, self._checksum)
+            self.metadata = SnapshotMetadata(self.index, self.term, self.membership, self.size, self.checksum)
             return Write(finalized_snapshot=self.metadata)
-        chunk = ReceivedChunk(self._index, self.size, data)
-        self.size, self._checksum = self.size + len(data), crc32(data, self._checksum)
+        chunk = ReceivedChunk(self.index, self.size, data)
+        self.size, self.checksum = self.size + len(data), crc32(data, self.checksum)
         return Write(received_chunk=chunk)
 
 
@@ -126,9 +123,10 @@ class SnapshotManager:
         """Metadata of the latest complete snapshot, or `None` if there is none."""
         self._entries_since = 0
         """Number of log entries that were applied since the latest complete snapshot."""
-        self._bytes_since = 0
+        self.log_bytes = 0
+        """Size of those entries in bytes."""
         self._paced_bytes = 0
-        """Value of `_bytes_since` when snapshot chunks were last queued."""
+        """Value of `log_bytes` when snapshot chunks were last queued."""
         self._covered = (0, 0)
         """Count and total bytes of the log entries that the snapshot in progress adds to the previous snapshot."""
         self._writer: _SnapshotWriter | None = None
@@ -161,15 +159,10 @@ class SnapshotManager:
         """Size of the latest complete snapshot in bytes, or 0 if there is none."""
         return self._last.size if self._last is not None else 0
 
-    @property
-    def log_bytes(self) -> int:
-        """Size, in bytes, of the log entries that were applied since the latest complete snapshot."""
-        return self._bytes_since
-
     def applied(self, entries: tuple[Entry, ...]) -> None:
         self._refused_bytes = 0  # the leader is sending entries again, not a snapshot
         self._entries_since += len(entries)
-        self._bytes_since += encoded_size(entries)
+        self.log_bytes += encoded_size(entries)
         self._assess_space()
 
     def update(self, consensus: Consensus, index: Index, term: Term, actions: Actions, now: Instant) -> str | None:
@@ -211,7 +204,7 @@ class SnapshotManager:
 
     def _has_reached(self, times: int) -> bool:
         entries = self._entries_since
-        size = self._bytes_since
+        size = self.log_bytes
         bounds = self._bounds
         if entries < times * bounds.after_entries and size < times * bounds.after_bytes:
             return False
@@ -221,8 +214,8 @@ class SnapshotManager:
         """Start a snapshot of the current state, which has applied the log up to `index`."""
         chunks = self._state.freeze().chunks(self._bounds.chunk_bytes)
         self._writer = _SnapshotWriter(index, term, membership, chunks, self._state.snapshot_bytes)
-        self._covered = self._entries_since, self._bytes_since
-        self._paced_bytes = self._bytes_since
+        self._covered = self._entries_since, self.log_bytes
+        self._paced_bytes = self.log_bytes
 
     def next_writes(self) -> list[tuple[SnapshotReceipt, Write]]:
         """Return the next volume writes for the snapshot in progress, each with its receipt for `persisted`.
@@ -232,8 +225,8 @@ class SnapshotManager:
         writer = self._writer
         if writer is None or self._is_writing:
             return []
-        step_bytes = min(PACE * (self._bytes_since - self._paced_bytes), MAX_STEP_BYTES)
-        self._paced_bytes = self._bytes_since
+        step_bytes = min(PACE * (self.log_bytes - self._paced_bytes), MAX_STEP_BYTES)
+        self._paced_bytes = self.log_bytes
         until = writer.size + step_bytes
         writes = [(self._next_receipt(), writer.next_write())]
         while writer.metadata is None and writer.size < until:
@@ -258,7 +251,7 @@ class SnapshotManager:
         self._last = self._writer.metadata
         self._writer = None
         self._entries_since -= self._covered[0]
-        self._bytes_since -= self._covered[1]
+        self.log_bytes -= self._covered[1]
         self._assess_space()
         return self._last
 
@@ -306,7 +299,7 @@ class SnapshotManager:
         size = self._state.snapshot_bytes
         after_bytes = self._bounds.after_bytes
         space = self.disk_space
-        obsolete = self._bytes_since + self.size_bytes  # bytes that the next snapshot makes obsolete
+        obsolete = self.log_bytes + self.size_bytes  # bytes that the next snapshot makes obsolete
         left = space.limit_bytes - obsolete - size  # bytes left while both snapshots and the log exist
         is_scarce = space.is_full or left < size // 2 + after_bytes // 4
         least_freed = max(size // 4, after_bytes // 256) if is_scarce else max(size, after_bytes)
@@ -320,7 +313,7 @@ class SnapshotManager:
     def restore(self, metadata: SnapshotMetadata) -> None:
         """Start restoring the state from the snapshot on the volume. `metadata` describes that snapshot."""
         self._last = metadata
-        self._entries_since = self._bytes_since = 0
+        self._entries_since = self.log_bytes = 0
         self._state.drop_upload()  # the snapshot may hold a document and an upload too, and four would not fit
         self._restore = _StateRestore(metadata, self._state.start_restore())
 

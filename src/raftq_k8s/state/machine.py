@@ -73,15 +73,6 @@ class ClusterFlags:
     def __init__(self) -> None:
         self.snapshot = ClusterFlagsSnapshot()
 
-    @property
-    def paused(self) -> str | None:
-        """Reason for the pause, or `None` if the cluster is not paused."""
-        return self.snapshot.paused
-
-    @property
-    def application(self) -> ApplicationHolder | None:
-        return self.snapshot.application
-
     def apply(self, index: Index, command: commands.FlagCommand) -> commands.Recorded:
         flags = self.snapshot
         match command:
@@ -120,12 +111,12 @@ class StateMachine:
     @property
     def paused(self) -> str | None:
         """Reason for the pause, or `None` if the cluster is not paused."""
-        return self._flags.paused
+        return self._flags.snapshot.paused
 
     @property
     def application(self) -> ApplicationHolder | None:
         """The member that may be running the application."""
-        return self._flags.application
+        return self._flags.snapshot.application
 
     def begin_new_cluster(self) -> None:
         """Prepare the state for use in a new cluster. This is called after a recovery, and after a backup is restored.

@@ -77,7 +77,7 @@ class PeerWebSocket:
         self._writer = asyncio.create_task(self._write())
         self._writer.add_done_callback(writer_done)
 
-    def send(self, messages: Sequence[PeerMessage]) -> int:
+    def send(self, messages: Sequence[PeerMessage | RelayMessage]) -> int:
         """Queue messages without waiting, and return how many were dropped.
 
         A message is dropped if it is too large or the queue is full. Messages that are queued within one iteration of
@@ -86,11 +86,6 @@ class PeerWebSocket:
         dropped = self._outgoing.put(messages)
         self._write_requested.set()
         return dropped
-
-    def relay(self, message: RelayMessage) -> bool:
-        """Queue a relayed message without waiting. Return `False` if it was dropped."""
-        self._write_requested.set()
-        return not self._outgoing.put([message])
 
     def send_hello(self, hello: Hello) -> None:
         self._outgoing.put_hello_frame([hello])
