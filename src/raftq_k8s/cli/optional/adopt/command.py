@@ -179,7 +179,8 @@ def adopt(
     run the command again. That is an ordinary rollout.
     """
     from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
-    from raftq_k8s.cli.optional.adopt.workflow import AdoptWorkflow, Choices, run_workflow  # slow to import
+    from raftq_k8s.cli.optional.adopt.decision import Choices
+    from raftq_k8s.cli.optional.adopt.workflow import AdoptWorkflow, run_workflow  # slow to import
 
     namespace, name = _parse_deployment(deployment)
     container = trim(container or "").lower() or None
@@ -196,12 +197,13 @@ def adopt(
     _check_seconds("--lease", lease, LEASE_RANGE_S)
     options = ClusterOptions(**(context.obj or {}))
     release = context.find_root().params.get("release")
+    choices = Choices(container, command or (), signal_name, trial, outage, config_map, options, release)
 
     async def work(workflow: AdoptWorkflow) -> int:
         if remove:
             return await (workflow.print_original() if only_print else workflow.remove())
         answer = workflow.print_manifest if only_print else workflow.adopt
-        return await answer(Choices(options, release, container, command or (), signal_name, config_map, trial, outage))
+        return await answer(choices)
 
     if code := run_work(
         nullcontext(), partial(run_workflow, options, namespace, name, work, is_confirmed=yes, as_json=json)

@@ -7,13 +7,14 @@ raised. A Deployment that is already adopted may get an update instead (`update.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from raftq_k8s.cli.common.suggestions import kubectl_in
+from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
 from raftq_k8s.cli.optional.adopt.advice import plan_steps, plan_update_step
-from raftq_k8s.cli.optional.adopt.agents_ca import choose_ca
+from raftq_k8s.cli.optional.adopt.agents_ca import ConfigMapKey, choose_ca
 from raftq_k8s.cli.optional.adopt.checks.manifest import describe_pause
 from raftq_k8s.cli.optional.adopt.checks.nodes import has_room_for_port
 from raftq_k8s.cli.optional.adopt.checks.ports import find_leader_services
@@ -61,37 +62,42 @@ _REMOVAL_STEPS: Final = (
 """The steps with which the user removes the wrapper when `raftq adopt --remove` cannot."""
 
 
-def decide(
-    found: WorkloadSnapshot,
-    agents: AgentsInfo,
-    container: str | None = None,
-    command: Sequence[str] = (),
-    stop_signal: str = "",
-    trial_s: float | None = None,
-    keeps_args: bool = False,
-    outage: OutageChoice = UNCHANGED,
-) -> Adoption | Advice | None:
+class Choices(NamedTuple):
+    """What the user has chosen on the command line of `raftq adopt`."""
+
+    container: str | None = None
+    command: Sequence[str] = ()
+    stop_signal: str = ""
+    trial_s: float | None = None
+    outage: OutageChoice = UNCHANGED
+    ca_config_map: ConfigMapKey | None = None
+    cluster: ClusterOptions = ClusterOptions()
+    release: str | None = None
+    """Together with `cluster`, this selects the Helm release of raftq that will run the singleton's election."""
+    keeps_args: bool = False
+    """Whether `command` is the image's ENTRYPOINT, which the container's `args` follow. Otherwise it replaces them."""
+
+
+_NO_CHOICES: Final = Choices()
+
+
+def decide(found: WorkloadSnapshot, agents: AgentsInfo, choices: Choices = _NO_CHOICES) -> Adoption | Advice | None:
     """Plan the adoption of a Deployment, or return `None` if it uses `raftq run` and no change is unfinished.
 
-    `command` replaces the container's `command`, and also its `args` unless `keeps_args` is set. Returns `Advice` if
-    another tool manages the Deployment. Raises `CannotAdopt` or `InvalidRecord`.
+    Returns `Advice` if another tool manages the Deployment. Raises `CannotAdopt` or `InvalidRecord`.
     """
     record = read_record(found.deployment)
     if election_of(found.deployment["spec"]["template"]) is not None and not (record and record.change):
-        if command and (record is None or tuple(command) != record.program.command):
+        if choices.command and (record is None or tuple(choices.command) != record.program.command):
             raise CannotAdopt(
                 "the Deployment is already adopted: to change its command, edit the part after `--` in the manifest"
             )
         return None
-    return decide_again(found, agents, container, command, stop_signal, trial_s, keeps_args, outage)
+    return decide_again(found, agents, choices)
 
 
 def decide_update(
-    found: WorkloadSnapshot,
-    agents: AgentsInfo,
-    stop_signal: str = "",
-    trial_s: float | None = None,
-    outage: OutageChoice = UNCHANGED,
+    found: WorkloadSnapshot, agents: AgentsInfo, choices: Choices = _NO_CHOICES
 ) -> tuple[Update, Advice | None]:
     """Plan the update of a Deployment that already runs under `raftq run`. Raises `CannotAdopt` or `InvalidRecord`.
 
@@ -100,8 +106,9 @@ def decide_update(
     wrapped = find_wrapped(found.deployment["spec"]["template"]["spec"])
     assert wrapped is not None
     proposal = ProposedAdoption(found=found, original=found.deployment, container=wrapped, agents=agents)
+    has_room = has_room_for_port(proposal)
     update = plan_update(
-        found.deployment, agents, stop_signal, trial_s, outage, has_room_for_port=has_room_for_port(proposal)
+        found.deployment, agents, choices.stop_signal, choices.trial_s, choices.outage, has_room_for_port=has_room
     )
     if not update.patch:
         return update, None
@@ -112,16 +119,7 @@ def decide_update(
     return update, None
 
 
-def decide_again(
-    found: WorkloadSnapshot,
-    agents: AgentsInfo,
-    container: str | None = None,
-    command: Sequence[str] = (),
-    stop_signal: str = "",
-    trial_s: float | None = None,
-    keeps_args: bool = False,
-    outage: OutageChoice = UNCHANGED,
-) -> Adoption | Advice:
+def decide_again(found: WorkloadSnapshot, agents: AgentsInfo, choices: Choices = _NO_CHOICES) -> Adoption | Advice:
     """Plan the adoption of a Deployment. If the Deployment is already adopted, plan as if it were not.
 
     The options that the user has added to `raftq run`, and the user's own source of the CA certificate, are kept.
@@ -138,15 +136,14 @@ def decide_again(
     wrapped = find_wrapped(found.deployment["spec"]["template"]["spec"])
     if wrapped is not None and (obstacle := find_tls_loss(wrapped, agents)) is not None:
         raise CannotAdopt(obstacle.removesuffix("."))
-    given = AdoptedProgram(
-        _choose_container(found, original, container, record), tuple(command), keeps_args, stop_signal
-    )
+    container = _choose_container(found, original, choices.container, record)
+    given = AdoptedProgram(container, tuple(choices.command), choices.keeps_args, choices.stop_signal)
     program = _complete_program(given, original, record)
     _check_not_nested(program.apply_to(find_container(original, program.container)))
-    if wrapped is None:  # otherwise the wrapper's option is more recent than the record
-        stop_signal = program.stop_signal
+    # The option of an existing wrapper is more recent than the record.
+    stop_signal = program.stop_signal if wrapped is None else choices.stop_signal
     writer = _find_writer(found, program.container)
-    chosen = outage.apply_to(chosen_options(found.deployment, stop_signal, trial_s))
+    chosen = choices.outage.apply_to(chosen_options(found.deployment, stop_signal, choices.trial_s))
     proposal = ProposedAdoption(
         found=found,
         original=original,
@@ -170,7 +167,7 @@ def decide_again(
         has_room_for_surge=result.has_room_for_surge,
         has_room_for_port=has_room_for_port(proposal),
     )
-    notes = (*result.as_notes("Fix this first."), *outage.notes)
+    notes = (*result.as_notes("Fix this first."), *choices.outage.notes)
     leaders = find_leader_services(proposal)
     if writer is not None:
         stop, *start = plan_steps(original, patch, writer, find_scaler(found.own_autoscalers))

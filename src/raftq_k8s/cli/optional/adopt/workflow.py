@@ -4,7 +4,7 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -13,14 +13,12 @@ from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext, selecte
 from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
 from raftq_k8s.cli.optional.adopt.advice import draw_advice
-from raftq_k8s.cli.optional.adopt.agents_ca import ConfigMapKey
 from raftq_k8s.cli.optional.adopt.connection import AgentsConnection, connect
-from raftq_k8s.cli.optional.adopt.decision import decide, decide_again, decide_removal, decide_update
+from raftq_k8s.cli.optional.adopt.decision import Choices, decide, decide_again, decide_removal, decide_update
 from raftq_k8s.cli.optional.adopt.dry_run import check_advice, check_recreate, check_update
 from raftq_k8s.cli.optional.adopt.follow import find_followers
 from raftq_k8s.cli.optional.adopt.image_command import find_command
 from raftq_k8s.cli.optional.adopt.injection import AgentsInfo, InvalidRecord, election_of, read_record
-from raftq_k8s.cli.optional.adopt.outage import OutageChoice
 from raftq_k8s.cli.optional.adopt.patches import Manifest, merge
 from raftq_k8s.cli.optional.adopt.plan import Adoption, Advice, CannotAdopt, CommandMissing, WorkloadSnapshot
 from raftq_k8s.cli.optional.adopt.plan_table import draw_plan
@@ -68,20 +66,6 @@ class Unfinished(Exception):
 
 class OnlyCleanedUp(Exception):
     """The command deleted old ReplicaSets, and then failed without changing the Deployment."""
-
-
-class Choices(NamedTuple):
-    """What the user has chosen on the command line of `raftq adopt`."""
-
-    cluster: ClusterOptions
-    release: str | None
-    """Together with `cluster`, this selects the Helm release of raftq that will run the singleton's election."""
-    container: str | None
-    command: Sequence[str]
-    stop_signal: str
-    ca_config_map: ConfigMapKey | None
-    trial_s: float | None
-    outage: OutageChoice
 
 
 class AdoptWorkflow:
@@ -252,30 +236,17 @@ class AdoptWorkflow:
 
     async def _decide(
         self,
-        make_plan: Callable[
-            [WorkloadSnapshot, AgentsInfo, str | None, Sequence[str], str, float | None, bool, OutageChoice], _Plan
-        ],
+        make_plan: Callable[[WorkloadSnapshot, AgentsInfo, Choices], _Plan],
         found: WorkloadSnapshot,
         agents: AgentsInfo,
         choices: Choices,
     ) -> tuple[_Plan, tuple[str, ...]]:
         """Make a plan, with the image's command if the container has none. Also return the notes on that command."""
         try:
-            plan = make_plan(
-                found,
-                agents,
-                choices.container,
-                choices.command,
-                choices.stop_signal,
-                choices.trial_s,
-                False,
-                choices.outage,
-            )
+            return make_plan(found, agents, choices), ()
         except CommandMissing as missing:
             container = missing.container
             writer = missing.writer
-        else:
-            return plan, ()
         pods = await RecreateRollout(self._api, found.deployment).pods()
         try:
             command = await find_command(self._api, found.deployment, container, pods)
@@ -287,10 +258,10 @@ class AdoptWorkflow:
                 f"source. Those steps need the program's command, but {error}"
             ) from error
         stop_signal = choices.stop_signal or command.stop_signal
-        plan = make_plan(
-            found, agents, container, command.words, stop_signal, choices.trial_s, command.keeps_args, choices.outage
+        completed = choices._replace(
+            container=container, command=command.words, keeps_args=command.keeps_args, stop_signal=stop_signal
         )
-        return plan, command.notes
+        return make_plan(found, agents, completed), command.notes
 
     async def _advise(self, rollout: RecreateRollout, advice: Advice, notes: Sequence[str]) -> int:
         """Print the manual steps for adopting a Deployment that a tool such as Helm manages. Return the exit code 1."""
@@ -307,7 +278,7 @@ class AdoptWorkflow:
         Cleaning up deletes the ReplicaSets that do not use the singleton's election, because a rollback to one of them
         could start a second instance of the program. Each change needs a confirmation.
         """
-        update, advice = decide_update(found, connection.agents, choices.stop_signal, choices.trial_s, choices.outage)
+        update, advice = decide_update(found, connection.agents, choices)
         stale = [each["metadata"]["name"] for each in await rollout.stale_replica_sets(rollout.current)]
         text = f"{self._title} is already adopted"
         if stale:

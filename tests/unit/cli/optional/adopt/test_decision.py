@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from raftq_k8s.cli.optional.adopt.decision import decide, decide_again, decide_removal, decide_update
+from raftq_k8s.cli.optional.adopt.decision import Choices, decide, decide_again, decide_removal, decide_update
 from raftq_k8s.cli.optional.adopt.injection import RECORD, AgentsInfo, find_container, read_record, with_record
 from raftq_k8s.cli.optional.adopt.patches import merge
 from raftq_k8s.cli.optional.adopt.plan import Adoption, Advice, CannotAdopt, CommandMissing, WorkloadSnapshot
@@ -28,7 +28,7 @@ HELM = {"annotations": {"meta.helm.sh/release-name": "jobs"}}
 
 
 def decided(found, container=None, command=(), **beside):
-    return decide(WorkloadSnapshot(deployment=found, **beside), AGENTS, container, command)
+    return decide(WorkloadSnapshot(deployment=found, **beside), AGENTS, Choices(container, command))
 
 
 def refusal(found, container=None, command=(), **beside):
@@ -177,7 +177,7 @@ def test_finished_adoption_can_be_printed_despite_a_later_obstacle():
 
 @pytest.mark.parametrize(("plan", "found"), [(decide, deployment()), (decide_update, decided(deployment()).adopted)])
 def test_trial_is_passed_on(plan, found):
-    assert "'--trial', '7'" in str(plan(WorkloadSnapshot(deployment=found), AGENTS, trial_s=7))
+    assert "'--trial', '7'" in str(plan(WorkloadSnapshot(deployment=found), AGENTS, Choices(trial_s=7)))
 
 
 def test_keda_is_paused_before_its_deployment_changes():
@@ -282,7 +282,7 @@ def with_args(found, *args):
 @pytest.mark.parametrize("entrypoint", [("/start.sh",), ()])
 def test_command_of_the_image_leaves_the_args_alone(entrypoint):
     found = deployment(container(command=None, args=["serve", "--token=hunter2"]))
-    plan = decide(WorkloadSnapshot(deployment=found), AGENTS, "jobs", entrypoint, keeps_args=True)
+    plan = decide(WorkloadSnapshot(deployment=found), AGENTS, Choices("jobs", entrypoint, keeps_args=True))
     wrapped = find_container(plan.adopted, "jobs")
     assert wrapped["command"][-len(entrypoint) - 1 :] == ["--", *entrypoint]
     assert wrapped["args"] == ["serve", "--token=hunter2"]
@@ -300,9 +300,7 @@ def test_command_that_already_uses_the_wrapper_is_refused(prefix):
         decide(
             WorkloadSnapshot(deployment=deployment(container(command=None, args=["jobs"]))),
             AGENTS,
-            "jobs",
-            command,
-            keeps_args=True,
+            Choices("jobs", command, keeps_args=True),
         )
 
 
@@ -314,13 +312,13 @@ def test_same_command_is_accepted_again_after_the_adoption():
 
 def test_adoption_that_was_interrupted_before_the_wrapper_was_added_keeps_the_stop_signal():
     found = deployment(container(command=None))
-    adopted = decide(WorkloadSnapshot(deployment=found), AGENTS, "jobs", ["php-fpm"], "SIGQUIT").adopted
+    adopted = decide(WorkloadSnapshot(deployment=found), AGENTS, Choices("jobs", ["php-fpm"], "SIGQUIT")).adopted
     assert decided(with_record(found, read_record(adopted))).adopted == adopted
 
 
 def test_host_network_on_one_node_has_probes_but_no_trials_until_there_are_more_nodes():
     found = deployment(container(livenessProbe=LIVENESS | {"httpGet": {"port": 80}}), pod={"hostNetwork": True})
-    adopted = decide(WorkloadSnapshot(deployment=found, nodes=nodes(1)), AGENTS, trial_s=7).adopted
+    adopted = decide(WorkloadSnapshot(deployment=found, nodes=nodes(1)), AGENTS, Choices(trial_s=7)).adopted
     wrapped = find_container(adopted, "jobs")
     assert options_of(wrapped).keys() == {"--election", "--server", "--probes"}
     assert not wrapped.keys() & {"ports", "readinessProbe", "livenessProbe"}
@@ -341,5 +339,5 @@ def test_tool_prevents_a_removal_only_if_it_owns_the_container():
 
 def test_patch_of_an_update_is_a_complete_kustomize_patch():
     found = merge(decided(deployment()).adopted, {"metadata": HELM})
-    (step,) = decide_update(WorkloadSnapshot(deployment=found), AGENTS, "SIGQUIT")[1].steps
+    (step,) = decide_update(WorkloadSnapshot(deployment=found), AGENTS, Choices(stop_signal="SIGQUIT"))[1].steps
     assert step.patch.keys() == {"apiVersion", "kind", "metadata", "spec"}

@@ -6,7 +6,7 @@ import yaml
 from msgspec.structs import replace
 
 from raftq_k8s.cli.optional.adopt.agents_ca import CA_ANNOTATION, ConfigMapKey
-from raftq_k8s.cli.optional.adopt.decision import decide, decide_again, decide_removal, decide_update
+from raftq_k8s.cli.optional.adopt.decision import Choices, decide, decide_again, decide_removal, decide_update
 from raftq_k8s.cli.optional.adopt.injection import (
     RECORD,
     AdoptedProgram,
@@ -181,7 +181,11 @@ def test_managed_deployment_gets_the_ca_in_its_steps():
 
 def test_update_of_a_paused_deployment_is_refused():
     with pytest.raises(CannotAdopt, match="rollout resume"):
-        decide_update(WorkloadSnapshot(deployment=merge(adopted(PLAIN), {"spec": {"paused": True}})), TLS, "SIGQUIT")
+        decide_update(
+            WorkloadSnapshot(deployment=merge(adopted(PLAIN), {"spec": {"paused": True}})),
+            TLS,
+            Choices(stop_signal="SIGQUIT"),
+        )
 
 
 @pytest.mark.parametrize("agents", [PLAIN, TLS], ids=["plain", "TLS"])

@@ -6,7 +6,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from raftq_k8s.cli.optional.adopt.decision import decide, decide_removal
+from raftq_k8s.cli.optional.adopt.decision import Choices, decide, decide_removal
 from raftq_k8s.cli.optional.adopt.injection import AgentsInfo, election_of, find_container
 from raftq_k8s.cli.optional.adopt.plan import WorkloadSnapshot
 from raftq_k8s.cli.optional.adopt.recreate import ChangedMeanwhile, RecreateRollout, StepFailed
@@ -344,7 +344,7 @@ async def test_adoption_and_removal_wait_for_the_slowest_container():
     slow = container("web", readinessProbe={"tcpSocket": {"port": 80}, "initialDelaySeconds": 180})
     world = DeploymentWorld(deployment(container(), slow))
     world.status_of = lambda pod: UNREADY if world.now < pod["began_at"] + 180 else {}
-    plan = decide(WorkloadSnapshot(deployment=world.deployment), AGENTS, "jobs")
+    plan = decide(WorkloadSnapshot(deployment=world.deployment), AGENTS, Choices("jobs"))
     assert (await adopt_program(rollout_of(world), plan, world.elections)).waiting
     assert await remove(world) == []
 
