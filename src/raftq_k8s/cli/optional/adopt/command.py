@@ -3,7 +3,7 @@
 import re
 from contextlib import nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, TypeAlias
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -73,92 +73,79 @@ def _check_seconds(option: str, seconds: float | None, limits_s: tuple[float, fl
         raise typer.BadParameter(f"must be between {least_s:g} and {most_s:g} seconds", param_hint=f"'{option}'")
 
 
-_Deployment: TypeAlias = Annotated[
-    str,
-    typer.Argument(
-        metavar="[NAMESPACE/]DEPLOYMENT",
-        help="The Deployment to adopt. Without NAMESPACE, raftq searches the namespace of the kubeconfig context "
-        "and the namespace in --namespace. The command fails if both have a Deployment with this name.",
-    ),
-]
-_Command: TypeAlias = Annotated[
-    list[str] | None,
-    typer.Argument(
-        metavar="-- COMMAND…",
-        help="The full command line. The default is the command in the manifest, or else the image's ENTRYPOINT "
-        "and CMD, which are read from the registry.",
-    ),
-]
-_Container: TypeAlias = Annotated[
-    str | None, typer.Option(metavar="NAME", help="The container to adopt. Required if the pod has several.")
-]
-_StopSignal: TypeAlias = Annotated[
-    str | None,
-    typer.Option(
-        metavar="NAME",
-        help="The signal that stops the program, such as SIGQUIT. The default is the container's "
-        "lifecycle.stopSignal, or else SIGTERM. If the command is read from the registry, the image's STOPSIGNAL "
-        "takes the place of SIGTERM.",
-    ),
-]
-_Trial: TypeAlias = Annotated[
-    float | None,
-    typer.Option(
-        metavar="SECONDS",
-        help="How long the program must stay healthy in a new pod before the adoption succeeds or a later rollout "
-        f"continues. This test is called a trial. The default is {DEFAULT_TRIAL_S:g}.",
-    ),
-]
-_Lease: TypeAlias = Annotated[
-    float | None,
-    typer.Option(
-        metavar="SECONDS",
-        help="How long the standby waits after the program's node is lost, from "
-        f"{LEASE_RANGE_S[0]:g} to {LEASE_RANGE_S[1]:g}. The default is {DEFAULT_LEASE_S:g}.",
-    ),
-]
-_OnOutage: TypeAlias = Annotated[
-    str | None,
-    typer.Option(
-        metavar="MODE",
-        help="What the program does while no agent responds: stop (the default) or keep running (keep). With "
-        "keep, there is no automatic failover if the program's node is lost.",
-    ),
-]
-_CaConfigMap: TypeAlias = Annotated[
-    str | None,
-    typer.Option(
-        metavar="NAME[/KEY]",
-        help="A ConfigMap in the Deployment's namespace with the agents' CA certificate (default key: ca.crt). "
-        "Without it, the certificate is copied into an annotation of the pods.",
-    ),
-]
-_Remove: TypeAlias = Annotated[
-    bool, typer.Option("--remove", help="Undo the adoption, so that the program runs without raftq run again.")
-]
-_OnlyPrint: TypeAlias = Annotated[
-    bool, typer.Option("--print", help="Print the resulting manifest, to keep in your files. Changes nothing.")
-]
-_Yes: TypeAlias = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")]
-
-
 @commands.command(
     rich_help_panel=Panel.OPTIONAL,
     epilog="For example:  [bold]raftq adopt shop/jobs[/]   or   [bold]raftq adopt shop/jobs -- python3 jobs.py[/]",
 )
 def adopt(
     context: typer.Context,
-    deployment: _Deployment,
-    command: _Command = None,
-    container: _Container = None,
-    stop_signal: _StopSignal = None,
-    trial: _Trial = None,
-    lease: _Lease = None,
-    on_outage: _OnOutage = None,
-    ca_configmap: _CaConfigMap = None,
-    remove: _Remove = False,
-    only_print: _OnlyPrint = False,
-    yes: _Yes = False,
+    deployment: Annotated[
+        str,
+        typer.Argument(
+            metavar="[NAMESPACE/]DEPLOYMENT",
+            help="The Deployment to adopt. Without NAMESPACE, raftq searches the namespace of the kubeconfig context "
+            "and the namespace in --namespace. The command fails if both have a Deployment with this name.",
+        ),
+    ],
+    command: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="-- COMMAND…",
+            help="The full command line. The default is the command in the manifest, or else the image's ENTRYPOINT "
+            "and CMD, which are read from the registry.",
+        ),
+    ] = None,
+    container: Annotated[
+        str | None, typer.Option(metavar="NAME", help="The container to adopt. Required if the pod has several.")
+    ] = None,
+    stop_signal: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME",
+            help="The signal that stops the program, such as SIGQUIT. The default is the container's "
+            "lifecycle.stopSignal, or else SIGTERM. If the command is read from the registry, the image's STOPSIGNAL "
+            "takes the place of SIGTERM.",
+        ),
+    ] = None,
+    trial: Annotated[
+        float | None,
+        typer.Option(
+            metavar="SECONDS",
+            help="How long the program must stay healthy in a new pod before the adoption succeeds or a later rollout "
+            f"continues. This test is called a trial. The default is {DEFAULT_TRIAL_S:g}.",
+        ),
+    ] = None,
+    lease: Annotated[
+        float | None,
+        typer.Option(
+            metavar="SECONDS",
+            help="How long the standby waits after the program's node is lost, from "
+            f"{LEASE_RANGE_S[0]:g} to {LEASE_RANGE_S[1]:g}. The default is {DEFAULT_LEASE_S:g}.",
+        ),
+    ] = None,
+    on_outage: Annotated[
+        str | None,
+        typer.Option(
+            metavar="MODE",
+            help="What the program does while no agent responds: stop (the default) or keep running (keep). With "
+            "keep, there is no automatic failover if the program's node is lost.",
+        ),
+    ] = None,
+    ca_configmap: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME[/KEY]",
+            help="A ConfigMap in the Deployment's namespace with the agents' CA certificate (default key: ca.crt). "
+            "Without it, the certificate is copied into an annotation of the pods.",
+        ),
+    ] = None,
+    remove: Annotated[
+        bool, typer.Option("--remove", help="Undo the adoption, so that the program runs without raftq run again.")
+    ] = False,
+    only_print: Annotated[
+        bool, typer.Option("--print", help="Print the resulting manifest, to keep in your files. Changes nothing.")
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     json: AsJson = False,
 ) -> None:
     """Turn an existing Deployment into a singleton with a standby pod.
