@@ -29,7 +29,7 @@ from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from itertools import count
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -37,6 +37,7 @@ from raftq_k8s.cli.common.suggestions import kubectl_in
 from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.optional.adopt.field_managers import find_last_writer
 from raftq_k8s.cli.optional.adopt.follow import follow_patch
+from raftq_k8s.cli.optional.adopt.goals import Observation
 from raftq_k8s.cli.optional.adopt.injection import RECORD, Record, election_of, read_record, with_record
 from raftq_k8s.cli.optional.adopt.patches import Manifest, merge
 from raftq_k8s.cli.optional.adopt.source import bare_template
@@ -69,17 +70,6 @@ class PodsRemain(Exception):
 
 class StepFailed(Exception):
     """A step in replacing the Deployment's pod template failed. The original Deployment can still be restored."""
-
-
-class Revision(NamedTuple):
-    """The state of the Deployment's current pod template."""
-
-    pods: list[Pod]
-    """Its pods, except terminating ones."""
-    old_pods: list[Pod]
-    """The pods of the other pod templates."""
-    refusal: str | None
-    """The error that its ReplicaSet reports, for example that a quota forbids new pods."""
 
 
 class RecreateRollout:
@@ -196,7 +186,7 @@ class RecreateRollout:
         """Return the Deployment's pods that are not in the phase Succeeded or Failed. Raises `KubeError`."""
         return await self._pods_except((await self._replica_sets())[1])
 
-    async def read_revision(self) -> Revision:
+    async def read_revision(self) -> Observation:
         """Read the Deployment again, together with its pods. Raises `ChangedMeanwhile` or `KubeError`."""
         self._check_unchanged(await self._read())
         own, others = await self._replica_sets()
@@ -211,7 +201,7 @@ class RecreateRollout:
             if (condition["type"], condition["status"]) == ("ReplicaFailure", "True")
         )
         new_pods = [pod for pod in pods if pod not in old_pods and not pod.metadata.deletion_timestamp]
-        return Revision(new_pods, old_pods, next(refusals, None))
+        return Observation(self.current["spec"].get("replicas", 1), new_pods, old_pods, next(refusals, None))
 
     async def read_warning(self, pod: Pod) -> str:
         """Return the message of a pod's latest warning Event, or an empty string if there is none or it cannot be read.
@@ -253,8 +243,9 @@ class RecreateRollout:
         """
         if record is not None and not is_last:
             record = msgspec.structs.replace(record, change=next(self._names))
+        spec = target["spec"] if replicas is None else target["spec"] | {"replicas": replicas}
         for _ in range(_API_POLLS):
-            wanted = self._written(target, replicas, record)
+            wanted = with_record(self.current | {"spec": spec}, record)
             try:
                 self.current = await self.api.replace(DEPLOYMENTS, self._name, wanted)
                 self.has_begun = True
@@ -280,10 +271,6 @@ class RecreateRollout:
         if read_record(wanted) != read_record(self.current):
             return _record_text(found) == _record_text(wanted)
         return bare_template(found) == bare_template(wanted)  # a rollout has no step ID
-
-    def _written(self, target: Manifest, replicas: int | None, record: Record | None) -> Manifest:
-        spec = target["spec"] if replicas is None else target["spec"] | {"replicas": replicas}
-        return with_record(self.current | {"spec": spec}, record)
 
     async def _until_gone(self, find_pods: Callable[[], Awaitable[list[Pod] | None]]) -> None:
         """Wait until all pods that `find_pods` lists have terminated. Raises `PodsRemain` after a timeout.

@@ -248,10 +248,9 @@ async def _observe(
             )
         except ClientError as error:
             agents_error = str(error)
-    revision = await rollout.read_revision()
+    seen = await rollout.read_revision()
     routes = await rollout.with_retries(partial(read_routes, rollout.api, goal.services))
-    replicas = rollout.current["spec"].get("replicas", 1)
-    return Observation(replicas, revision.pods, revision.old_pods, revision.refusal, status, agents_error, routes)
+    return seen._replace(election=status, agents_error=agents_error, routes=routes)
 
 
 async def _explain(rollout: RecreateRollout, obstacle: Obstacle, container: str) -> str:

@@ -125,7 +125,11 @@ class AdoptWorkflow:
         consequence = "The program will be down until the new pods have started."
         if (refused := self._confirm(notes, fact, consequence)) is not None:
             return refused
-        with self._continued(rollout, f"{_NO_UNDO} {self._how_to_resume}"):
+        advice = (
+            f"{_NO_UNDO} The Deployment {self._title} may be stopped. Run the same command again to resume. To restore "
+            f"the original Deployment, run: {selected().raftq(f'adopt {self._title} --remove')}"
+        )
+        with self._continued(rollout, advice):
             started = await adopt_program(rollout, plan, connection.elections, followers, choices.trial_s)
         later = await self._check_keep(connection) if started.stops_within_ms is None else []
         others = f", with {', '.join(started.waiting)} on standby" if started.waiting else ""
@@ -350,13 +354,6 @@ class AdoptWorkflow:
             f"{need}, but they lack that permission. They cannot see that a pod was deleted, so the program may then "
             f"stay down until you run {selected().raftq(f'elections release {self._title}')}. To fix this, {remedy}"
         ]
-
-    @property
-    def _how_to_resume(self) -> str:
-        return (
-            f"The Deployment {self._title} may be stopped. Run the same command again to resume. To restore the "
-            f"original Deployment, run: {selected().raftq(f'adopt {self._title} --remove')}"
-        )
 
     @contextmanager
     def _continued(self, rollout: RecreateRollout, advice: str) -> Iterator[None]:

@@ -284,7 +284,8 @@ def test_adoption_is_not_undone_while_only_an_earlier_revision_is_ready(shop, ca
     read_revision = recreate.RecreateRollout.read_revision
 
     async def after_a_failed_trial(rollout):
-        return recreate.Revision([], (await read_revision(rollout)).pods, None)
+        seen = await read_revision(rollout)
+        return goals.Observation(seen.replicas, pods=[], old_pods=seen.pods)
 
     monkeypatch.setattr(recreate.RecreateRollout, "read_revision", after_a_failed_trial)
     assert run(["adopt", "shop/jobs", "--remove", "--yes"]) == 1
@@ -580,7 +581,7 @@ def test_suggested_commands_repeat_the_kubeconfig(open_shop, capsys, monkeypatch
     assert f"kubectl {options} create role" in capsys.readouterr().out
 
     async def after_a_failed_trial(rollout):
-        return recreate.Revision([], await rollout.pods(), None)
+        return goals.Observation(2, pods=[], old_pods=await rollout.pods())
 
     monkeypatch.setattr(recreate.RecreateRollout, "read_revision", after_a_failed_trial)
     assert run([*adopt, "--remove", "--yes"]) == 1

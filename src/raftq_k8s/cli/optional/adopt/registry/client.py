@@ -15,7 +15,6 @@ import re
 from base64 import b64encode
 from collections.abc import AsyncIterator, Mapping
 from http import HTTPStatus
-from ipaddress import ip_address
 from typing import Final, NamedTuple, Self
 
 import aiohttp
@@ -27,7 +26,7 @@ from raftq_k8s.cli.optional.adopt.registry.logins import Login
 from raftq_k8s.cli.optional.adopt.registry.reference import DIGEST, DOCKER_HUB, Repository
 from raftq_k8s.kube import go_json
 from raftq_k8s.util.connection_errors import describe_error
-from raftq_k8s.util.host_port import is_loopback
+from raftq_k8s.util.host_port import is_loopback, parse_ip
 from raftq_k8s.util.system_resolver import SystemResolver
 from raftq_k8s.util.tls_context import create_tls_context
 
@@ -72,9 +71,7 @@ class _Token(msgspec.Struct, frozen=True):
 
 def is_private(host: str) -> bool:
     """Return whether `host` is `localhost`, or a loopback or private address that is not link-local."""
-    try:
-        address = ip_address(host)
-    except ValueError:
+    if (address := parse_ip(host)) is None:
         return is_loopback(host)
     return address.is_private and not (address.is_link_local or address.is_unspecified)
 

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from base64 import b64decode
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -98,10 +99,8 @@ def applies_to(key: str, repository: Repository) -> bool:
 async def _pull_secret_names(api: KubeApi, pods: Sequence[Mapping[str, Any]]) -> list[str]:
     owners = list(pods)
     for account in dict.fromkeys(each.get("serviceAccountName") or "default" for each in pods):
-        try:
+        with suppress(KubeError):
             owners.append(await api.get(_SERVICE_ACCOUNTS, account))
-        except KubeError:
-            continue
     names = (each.get("name") for owner in owners for each in owner.get("imagePullSecrets") or ())
     return list(dict.fromkeys(filter(None, names)))
 
