@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from raftq_k8s.cli.sidecar.routing import Route
+from raftq_k8s.cli.sidecar.routing.ports import Route
 from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
 from raftq_k8s.kube.rules.pod_shutdown import DEFAULT_GRACE_S, pre_stop_s
 

@@ -3,7 +3,7 @@
 import pytest
 
 from raftq_k8s.cli.sidecar import parts
-from raftq_k8s.cli.sidecar.routing import Route
+from raftq_k8s.cli.sidecar.routing.ports import Route
 from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.controllers.pods.readiness import WatchedPod
 from raftq_k8s.controllers.routing.routed_ports import find_routed_ports
