@@ -67,7 +67,12 @@ class InMemoryKubeApi:
     async def __aenter__(self) -> Self:
         application = web.Application()
         self._add_routes(application.router)
-        await self._listen(application)
+        self._runner = web.AppRunner(application, shutdown_timeout=0.01)
+        await self._runner.setup()
+        site = web.TCPSite(self._runner, HOST, 0, ssl_context=self._tls)
+        await site.start()
+        host, port = self._runner.addresses[0][:2]
+        self.url = f"{'http' if self._tls is None else 'https'}://{host}:{port}"
         return self
 
     async def __aexit__(self, *exception: object) -> None:
@@ -168,14 +173,6 @@ class InMemoryKubeApi:
                     with suppress(ConnectionError):  # the client has closed its watch
                         await send_event(stream, {"type": change, "object": found})
             await news.wait()
-
-    async def _listen(self, application: web.Application) -> None:
-        self._runner = web.AppRunner(application, shutdown_timeout=0.01)
-        await self._runner.setup()
-        site = web.TCPSite(self._runner, HOST, 0, ssl_context=self._tls)
-        await site.start()
-        host, port = self._runner.addresses[0][:2]
-        self.url = f"{'http' if self._tls is None else 'https'}://{host}:{port}"
 
     def _create_with_data(self, objects: dict[str, dict[str, Any]], name: str, data: dict[str, str]) -> dict[str, Any]:
         self._version += 1

@@ -183,20 +183,17 @@ class LocalCluster:
 
     async def leader(self, within_s: float = WAIT_S) -> LocalAgent:
         """Wait until there is a leader, and return it. Raises `ClusterFailed` on timeout, or if an agent crashes."""
-        found: LocalAgent | None = None
-        found_in = 0
+        terms: dict[LocalAgent, int] = {}
 
         async def has_leader() -> bool:
-            nonlocal found, found_in
             running = [agent for agent in self.agents if agent.running]
             for agent, one in zip(running, await asyncio.gather(*(each.status() for each in running)), strict=True):
-                if one is not None and one.role is RaftRole.LEADER and (found is None or one.term > found_in):
-                    found, found_in = agent, one.term
-            return found is not None
+                if one is not None and one.role is RaftRole.LEADER:
+                    terms[agent] = one.term
+            return bool(terms)
 
         await self.until(has_leader, "a leader", within_s)
-        assert found is not None
-        return found
+        return max(terms, key=terms.__getitem__)
 
     async def all_ready(self, within_s: float = WAIT_S) -> None:
         async def ready() -> bool:

@@ -8,7 +8,7 @@ method raises a `KubeError` on failure, whose message is written for the user.
 import asyncio
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Self, TypeVar
@@ -160,14 +160,12 @@ class RemoteClient(KubeApi):
             raise error_for_status(response.status, f"cannot read the log of the pod {pod}: {text}")
         return text
 
-    @asynccontextmanager
-    async def forward_port(self, pod: str, port: int) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
+    def forward_port(self, pod: str, port: int) -> AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]:
         """Open a port-forwarding WebSocket to a pod's port.
 
         Channel 0 carries data, and channel 1 carries errors. The first message on each channel is the port number.
         """
-        async with self._channels(PODS.path(self.namespace, pod, "portforward"), {"ports": str(port)}) as each:
-            yield each
+        return self._channels(PODS.path(self.namespace, pod, "portforward"), {"ports": str(port)})
 
     async def execute(self, pod: str, container: str, command: Sequence[str]) -> bytes:
         """Run a command in a container and return its standard output, whatever its exit code is."""

@@ -15,7 +15,7 @@ from raftq_k8s.util.agent_address import PROBLEM_PREFIX
 
 _CHUNK_BYTES = 1 << 16
 HTTP_PORT = 7480
-_DATA, _ERRORS = b"\0", b"\1"
+_DATA = b"\0"
 _TLS_HANDSHAKE = b"\x16"
 """The first byte that a TLS client sends."""
 
