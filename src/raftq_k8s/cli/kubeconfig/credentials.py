@@ -87,10 +87,7 @@ class UserCredentials:
         return RequestIdentity(headers, self._tls)
 
     def reject(self) -> None:
-        """Discard the cached credentials after the Kubernetes API has rejected them.
-
-        The next request then runs the credential plugin again.
-        """
+        """Discard the credentials that the Kubernetes API has rejected, so that the plugin runs again."""
         self._issued = None
 
     def _has_expired(self) -> bool:

@@ -194,18 +194,10 @@ def _silence(election: ElectionStatus) -> str:
 
 
 def _essentials(found: ElectionList) -> object:
-    """Return the fields that `raftq elections --watch` compares to detect a change.
-
-    Piped output is printed again only if one of these fields changes.
-    """
     return [(each.full_name, each.token, each.problem, bool(_count_standbys(each))) for each in found.elections]
 
 
 def draw(found: ElectionList) -> RenderableType:
-    """Draw the table of singletons.
-
-    Singletons that are not running are red. Problems and missing standbys are yellow.
-    """
     if not found.elections:
         advice = "start one with raftq run --election NAME -- COMMAND, or with Client.lead in Python"
         return Padding(Text(f"no singletons found; {advice}"), (1, 1))
@@ -237,10 +229,7 @@ def _describe_trial(election: ElectionStatus) -> str:
 
 
 def _describe_silence(election: ElectionStatus) -> str:
-    """Return a suffix such as ", no heartbeat for 5 s" if the singleton's pod has stopped sending heartbeats.
-
-    Returns an empty string if heartbeats still arrive, or if the silence is already reported as a problem.
-    """
+    """Return a suffix such as ", no heartbeat for 5 s" if heartbeats have stopped and no problem says so yet."""
     silent_ms = election.silent_ms or 0.0
     is_silent = election.runs and not election.is_lost and silent_ms >= _SILENT_MS
     return f", no heartbeat for {format_seconds(silent_ms / 1000)}" if is_silent else ""
@@ -255,5 +244,4 @@ _COLUMNS: dict[str, Callable[[ElectionStatus], str | Text]] = {
     "standbys": _describe_standbys,
     "fencing token": lambda each: str(each.token or "-"),
 }
-"""Columns of the `raftq elections` table. Each heading maps to a function that formats the cell for one election."""
 _MIN_COLUMNS = 2

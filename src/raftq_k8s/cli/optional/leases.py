@@ -55,10 +55,6 @@ async def _fetch(client: Client) -> LeaseList:
 
 
 def _essentials(found: LeaseList) -> object:
-    """Return the fields that `raftq leases --watch` compares to detect a change.
-
-    Piped output is printed again only if one of these fields changes.
-    """
     return [(each.full_name, each.holder, each.last, each.problem, each.advice) for each in found.leases]
 
 
@@ -73,10 +69,7 @@ def draw(found: LeaseList) -> RenderableType:
 
 
 def _describe(each: LeaseStatus) -> str | None:
-    """Return the note about a Lease that `raftq leases` prints below its table, or `None` if there is no note.
-
-    A current problem takes priority. If the last failover was an expiry, its reason comes next, and then any advice.
-    """
+    """Return the note about a Lease that `raftq leases` prints below its table, or `None` if there is no note."""
     if each.problem is None and each.last is not None and each.last.result == "ran-out":
         return f"expired instead of being released, because {each.last.why}"
     return each.problem or each.advice
@@ -96,5 +89,4 @@ _COLUMNS: dict[str, Callable[[LeaseStatus], str | Text]] = {
     "released": lambda each: str(each.released),
     "expired": lambda each: str(each.ran_out),
 }
-"""Columns of the `raftq leases` table. Each heading maps to a function that formats the cell for one Lease."""
 _MIN_COLUMNS = 2

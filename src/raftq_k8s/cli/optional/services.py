@@ -226,10 +226,6 @@ async def _fetch(client: Client) -> ServiceList:
 
 
 def _essentials(found: ServiceList) -> object:
-    """Return the fields that `raftq services --watch` compares to detect a change.
-
-    Piped output is printed again only if one of these fields changes.
-    """
     states = [
         (each.namespace, each.name, each.leader, bool(each.spares), describe_problem(each)) for each in found.services
     ]
@@ -237,10 +233,6 @@ def _essentials(found: ServiceList) -> object:
 
 
 def draw(found: ServiceList) -> RenderableType:
-    """Draw the table of leader Services.
-
-    Services without a healthy active pod are red. Problems and missing standbys are yellow.
-    """
     parts: list[RenderableType] = []
     if found.services:
         parts.append(FittedTable(_COLUMNS, found.services, lambda each: "" if each.works else "red", _MIN_COLUMNS))
@@ -288,5 +280,4 @@ _COLUMNS: dict[str, Callable[[ServiceStatus], str | Text]] = {
     "node": lambda each: each.node or "-",
     "reason": lambda each: f"follows {each.follows}" if each.follows else describe(each.reason or "-"),
 }
-"""Columns of the `raftq services` table. Each heading maps to a function that formats the cell for one Service."""
 _MIN_COLUMNS = 2

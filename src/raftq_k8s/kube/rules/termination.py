@@ -33,8 +33,6 @@ _LOST_EXIT_CODE: Final = 255
 
 
 class UnprovenReason(StrEnum):
-    """The reason why a pod's status does not prove that a container has exited."""
-
     RUNS = "runs"
     UNSEEN_END = "unseen-end"
     OUTLIVES_CONTAINER = "outlives-container"
@@ -49,10 +47,7 @@ class Unproven(Exception):
 
 
 def check_isolation(pod: Pod) -> None:
-    """Raise `Unproven` if the pod's processes might outlive their container.
-
-    That is the case if the pod sets `hostPID`, `shareProcessNamespace` or `runtimeClassName`.
-    """
+    """Raise `Unproven` if the pod's processes might outlive their container."""
     settings = {
         "hostPID": pod.spec.host_pid,
         "shareProcessNamespace": pod.spec.share_process_namespace,

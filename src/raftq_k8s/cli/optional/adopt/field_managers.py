@@ -80,9 +80,7 @@ def find_last_writer(deployment: Mapping[str, Any]) -> str:
 def _managers_of(entries: Iterable[Mapping[str, Any]], container: str) -> Iterable[str]:
     """Yield the field managers (such as Helm or kubectl) that defined the container, according to `managedFields`.
 
-    `entries` are the Deployment's `managedFields`. A manager counts if it owns the container's `name` field.
-
-    This excludes managers that changed only another field, such as the image.
+    A manager counts if it owns the container's `name` field, and not if it changed only another, such as the image.
     """
     path = ("f:spec", "f:template", "f:spec", "f:containers", f'k:{{"name":"{container}"}}')
     for entry in entries:
@@ -94,9 +92,7 @@ def _managers_of(entries: Iterable[Mapping[str, Any]], container: str) -> Iterab
 
 
 def find_scaler(autoscalers: Iterable[Mapping[str, Any]]) -> str | None:
-    """Return the name of the KEDA ScaledObject that created one of the `autoscalers`.
-
-    Returns `None` if KEDA created none of them.
+    """Return the name of the KEDA ScaledObject that created one of the `autoscalers`, if there is one.
 
     KEDA needs special handling because it restarts a Deployment that was scaled to 0.
     """

@@ -37,10 +37,7 @@ from raftq_k8s.kube.rules.pod_shutdown import DEFAULT_GRACE_S, time_to_stop_s
 from raftq_k8s.util.agent_address import parse_address, uses_tls
 
 RECORD: Final = "raftq.io/adopted"
-"""Name of the annotation that `raftq adopt` adds to a Deployment. It stores how to undo the adoption.
-
-The value is a `Record` as JSON.
-"""
+"""The annotation of an adopted Deployment that holds its `Record` as JSON."""
 _WRAPPER: Final = ("/raftq/raftq", "run")
 DERIVED: Final = ("--election", "--server", "--stop-timeout")
 """The options of `raftq run` that `raftq adopt` always derives from the Deployment and the Helm release."""

@@ -171,11 +171,7 @@ def _map_strings(value: Any, change: Callable[[str], str]) -> Any:
 
 
 def health_check(container: Mapping[str, Any]) -> str | None:
-    """Return the `--health-check` that `raftq adopt` 0.2.0 stored in a Deployment in place of the liveness probe.
-
-    Returns `None` if there is no liveness probe. Also returns `None` if the probe runs a command, connects to another
-    host, or uses an undeclared port name.
-    """
+    """Return the `--health-check` that `raftq adopt` 0.2.0 stored in place of the liveness probe, if any."""
     probe = container.get("livenessProbe") or {}
     request = probe.get("httpGet") or {}
     action = request or probe.get("tcpSocket") or probe.get("grpc")

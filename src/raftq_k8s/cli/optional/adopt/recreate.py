@@ -137,22 +137,12 @@ class RecreateRollout:
         await self._write(target, None, read_record(self.current), is_last=True)
 
     async def stale_replica_sets(self, target: Manifest) -> list[Manifest]:
-        """Return the Deployment's ReplicaSets that do not use the same singleton election as the manifest `target`.
-
-        A rollback to one of them could start a second instance of the program.
-
-        These ReplicaSets differ from `target` in whether they use `raftq run`, or in its `--election` or `--server`.
-        Raises `KubeError`.
-        """
+        """Return the ReplicaSets that do not use the election of the manifest `target`. Raises `KubeError`."""
         election = election_of(target["spec"]["template"])
         return [each for each in await self.replica_sets() if election_of(each["spec"]["template"]) != election]
 
     async def delete_stale_replica_sets(self) -> None:
-        """Delete each of the Deployment's ReplicaSets that does not use its current singleton election.
-
-        A rollback to such a ReplicaSet could start a second instance of the program. Waits until the ReplicaSets are
-        gone. Raises `StepFailed` or `KubeError`.
-        """
+        """Delete the stale ReplicaSets, and wait until they are gone. Raises `StepFailed` or `KubeError`."""
 
         async def none_is_left() -> bool:
             stale = await self.stale_replica_sets(self.current)
@@ -214,7 +204,6 @@ class RecreateRollout:
         return ""
 
     async def pause(self) -> None:
-        """Wait for `POLL_S` seconds."""
         await self._sleep(POLL_S)
 
     async def read_log(self, pod: str, container: str) -> str:
@@ -234,8 +223,6 @@ class RecreateRollout:
         self, target: Manifest, replicas: int | None, record: Record | None, is_last: bool = False
     ) -> None:
         """Update the Deployment so that it has the spec of the manifest `target`.
-
-        `record` describes how to undo the adoption, and is stored in the annotation `raftq.io/adopted`.
 
         `replicas` overrides the replica count unless it is `None`. Conflicts and transient errors are retried. Raises
         `StepFailed` if the Kubernetes API rejects the write, `ChangedMeanwhile` if another client changed the
@@ -342,10 +329,7 @@ class RecreateRollout:
         ]
 
     async def _replica_sets(self) -> tuple[list[Manifest], list[Manifest]]:
-        """List the ReplicaSets that have the Deployment's labels.
-
-        Return two lists: the ReplicaSets that the Deployment owns, and all others.
-        """
+        """Return the ReplicaSets that the Deployment owns, and the others that have its labels."""
         uid = self.current["metadata"]["uid"]
         found = await self.with_retries(lambda: self.api.list(REPLICA_SETS, labels=self._selector))
         own = [each for each in found if uid in _owners(each)]
@@ -363,11 +347,7 @@ class RecreateRollout:
         return await request()
 
     def _check_unchanged(self, found: Manifest) -> None:
-        """Raise `ChangedMeanwhile` if another client has modified the Deployment. `found` is the newly read Deployment.
-
-        Only the parts that `_essence` returns are compared. If they are unchanged, `found` becomes the current
-        Deployment.
-        """
+        """Make the newly read Deployment the current one. Raise `ChangedMeanwhile` if its `_essence` has changed."""
         if _essence(found) != _essence(self.current):
             message = (
                 f"the Deployment was changed while this command was running, probably by {find_last_writer(found)}"
@@ -385,8 +365,7 @@ class RecreateRollout:
 def _essence(deployment: Manifest) -> object:
     """Return the parts of a Deployment that are compared to detect a change by another client.
 
-    The value covers the UID, the annotation `raftq.io/adopted` and the spec. For the replica count, it only records
-    whether the count is 0, so that an autoscaler may change a running Deployment's count.
+    Of the replica count, it only records whether it is 0, so that an autoscaler may scale a running Deployment.
     """
     spec = deployment["spec"]
     is_stopped = spec.get("replicas", 1) == 0

@@ -277,11 +277,7 @@ class AdoptWorkflow:
     async def _revisit(
         self, found: WorkloadSnapshot, rollout: RecreateRollout, connection: AgentsConnection, choices: Choices
     ) -> int:
-        """Clean up, check and update a Deployment that is already adopted. Return the exit code.
-
-        Cleaning up deletes the ReplicaSets that do not use the singleton's election, because a rollback to one of them
-        could start a second instance of the program. Each change needs a confirmation.
-        """
+        """Delete an adopted Deployment's stale ReplicaSets, and update it, each if confirmed. Return the exit code."""
         update, advice = decide_update(found, connection.agents, choices)
         stale = [each["metadata"]["name"] for each in await rollout.stale_replica_sets(rollout.current)]
         text = f"{self._title} is already adopted"
