@@ -61,8 +61,7 @@ from raftq_k8s.cli.doctor.installation.rollout import excuse_voters
 from raftq_k8s.cli.doctor.installation.snapshot import runs_agent
 from raftq_k8s.cli.doctor.node_proxies import NODE_PROXY, NodeProxies, check_node_proxies, judge_node_proxies
 from raftq_k8s.cli.doctor.node_proxies_reading import read_node_proxies_in_pod
-from raftq_k8s.cli.doctor.preferences import PREFERENCES
-from raftq_k8s.cli.doctor.preferences_reading import examine_preferences
+from raftq_k8s.cli.doctor.preferences import PREFERENCES, examine_preferences
 from raftq_k8s.cli.doctor.proxy_limit import PROXY, check_proxies
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.shared_node import SPREAD, check_spread, find_crowded_nodes

@@ -7,8 +7,7 @@ from raftq_k8s.cli.doctor.endpoints import EndpointsUnreadable, ServiceEndpoints
 from raftq_k8s.cli.doctor.installation.backups import Backups
 from raftq_k8s.cli.doctor.installation.diagnosis import Diagnosis, diagnose
 from raftq_k8s.cli.doctor.installation.monitoring import Monitoring
-from raftq_k8s.cli.doctor.installation.monitoring_reading import read_monitoring
-from raftq_k8s.cli.doctor.installation.reading import ReleaseReader
+from raftq_k8s.cli.doctor.installation.reading import ReleaseReader, read_monitoring
 from raftq_k8s.cli.doctor.node_proxies import NodeProxies
 from raftq_k8s.cli.doctor.node_proxies_reading import read_node_proxies
 from raftq_k8s.cli.doctor.shared_node import find_usable_nodes

@@ -1,11 +1,14 @@
 """Decides whether the loss of a single node would cost the quorum, and whether the user could prevent that."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Iterable, Iterator, Mapping, Set
 from typing import Any
 
 from raftq_k8s.cli.common.findings import Finding
-from raftq_k8s.kube.rules.node_rules import has_ready_condition, may_run_on
+from raftq_k8s.cli.common.installations import NAME_LABEL
+from raftq_k8s.cli.doctor.installation.snapshot import ReleaseObjects
+from raftq_k8s.kube.rules.label_selectors import requirements_of, selects
+from raftq_k8s.kube.rules.node_rules import has_ready_condition, may_run_on, required_terms
 from raftq_k8s.raft.quorum import majority
 from raftq_k8s.status.verdict.facts import ClusterView
 
@@ -59,3 +62,27 @@ def _voters_by_node(cluster: ClusterView) -> dict[str, list[str]]:
 
 def _accepts_pods(node: Mapping[str, Any]) -> bool:
     return has_ready_condition(node) and not (node.get("spec") or {}).get("unschedulable")
+
+
+def check_separate_nodes(release: ReleaseObjects) -> Iterator[Finding]:
+    """Report a required rule for separate nodes that selects none of the installation's pods, and so has no effect."""
+    if (statefulset := release.statefulset) is None:
+        return
+    template = statefulset.spec.template
+    labels = template.metadata.labels
+    terms = required_terms({"affinity": template.spec.affinity}, "podAntiAffinity")
+    selectors = [term["labelSelector"] for term in terms if term.get("labelSelector") is not None]
+    if not any(map(_names_raftq, selectors)) or any(selects(each, labels) for each in selectors):
+        return
+    found = (
+        f"the required podAntiAffinity of {statefulset.metadata.name} is meant for raftq's pods, but selects none of "
+        "this installation's, so they can share a node"
+    )
+    own = statefulset.spec.selector.match_labels.items()
+    wanted = ", ".join(f"{key}: {value}" for key, value in sorted(own))
+    yield Finding.warning(SPREAD, found, f"let the rule's matchLabels be {wanted}; see {SPREAD_GUIDE}")
+
+
+def _names_raftq(selector: Mapping[str, Any]) -> bool:
+    on_name = (each for each in requirements_of(selector) if each["key"] == NAME_LABEL)
+    return any(each["operator"] == "In" and "raftq" in each["values"] for each in on_name)

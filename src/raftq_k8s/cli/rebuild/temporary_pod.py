@@ -1,4 +1,4 @@
-"""Builds the temporary pod that mounts a member's volume while its agent is stopped.
+"""Builds and creates the temporary pod that mounts a member's volume while its agent is stopped.
 
 The pod takes its member's name, so that the StatefulSet cannot start that agent, even if something scales it up. It
 never becomes Ready, and neither the StatefulSet nor a Service or a budget of raftq selects it.
@@ -11,8 +11,11 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from raftq_k8s.cli.common.installations import NAME_LABEL, member_labels
+from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.rebuild.installation import Installation, Manifest
 from raftq_k8s.cli.rebuild.note import TEMPORARY_LABEL
+from raftq_k8s.kube.errors import KubeRejected
+from raftq_k8s.kube.resources import PODS
 from raftq_k8s.kube.rules.label_selectors import requirements_of, selects
 
 CONTAINER: Final = "volume"
@@ -141,3 +144,22 @@ def _redirect(rule: Manifest, installation: Installation) -> Manifest:
         return rule
     kept = {name: value for name, value in rule.items() if name not in ("matchLabelKeys", "mismatchLabelKeys")}
     return kept | {"labelSelector": {"matchLabels": {TEMPORARY_LABEL: installation.name}}}
+
+
+async def create_pod(api: RemoteClient, installation: Installation, pod: Manifest, *, dry_run: bool = False) -> None:
+    """Create the first variant of `pod` that the policies admit. Raises `KubeError`, or `KubeRejected` if none is."""
+    refusals: list[KubeRejected] = []
+    for variant in vary_pod(pod, installation):
+        try:
+            await api.create(PODS.raw, variant, dry_run=dry_run)
+        except KubeRejected as error:
+            if exceeds_quota(error):  # Kubernetes checks quotas after the policies, so they have admitted this variant
+                raise
+            refusals.append(error)
+        else:
+            return
+    raise refusals[-1]
+
+
+def exceeds_quota(error: KubeRejected) -> bool:
+    return "exceeded quota" in str(error)  # Kubernetes gives this error no reason of its own

@@ -7,9 +7,14 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
-from raftq_k8s.cli.doctor import preferences_reading
-from raftq_k8s.cli.doctor.preferences import PREFERENCES, Preferences
-from raftq_k8s.cli.doctor.preferences_reading import check_in_kubernetes, examine_preferences, settings_in_manifest
+from raftq_k8s.cli.doctor import preferences
+from raftq_k8s.cli.doctor.preferences import (
+    PREFERENCES,
+    Preferences,
+    check_in_kubernetes,
+    examine_preferences,
+    settings_in_manifest,
+)
 from raftq_k8s.kube.objects import EndpointSlice, ObjectMeta, Pod, StatefulSet
 from raftq_k8s.kube.resources import STATEFUL_SETS
 from tests.support.cli.cluster_views import cluster
@@ -78,7 +83,7 @@ async def test_preference_that_may_match_is_not_reported(wanted, situation):
     ids=str,
 )
 async def test_settings_of_a_running_agent_are_checked_without_kubernetes(monkeypatch, settings, states):
-    monkeypatch.setattr(preferences_reading, "fetch_settings", AsyncMock(return_value=settings))
+    monkeypatch.setattr(preferences, "fetch_settings", AsyncMock(return_value=settings))
     findings = await examine_preferences(None, cluster(by_member={2: {"role": "away"}}), SimpleNamespace(remote=None))
     assert [each.state.value for each in findings] == states
 

@@ -1,4 +1,4 @@
-"""Diagnoses containers that do not start, crash, or do not become ready.
+"""Diagnoses containers that do not start, crash, or do not become ready, and readiness gates that hold a pod back.
 
 For a container that has never started, the diagnosis uses the kubelet's status and Events. For any other container, it
 also uses the log, where an agent usually explains why it has exited or is waiting.
@@ -52,6 +52,12 @@ _PROGRESS = {"Pulling", "Pulled", "Created", "Started"}
 _NOT_FOUND = re.compile(r'\b(?:secret|configmap) "[^"]*" not found')
 _MISSING_KEY = re.compile(r"references non-existent secret key")
 _OWNER = re.compile(rf"{log_markers.RUN_AS_OWNER} (\d+):(\d+)")
+_LOAD_BALANCERS = (
+    "target-health.elbv2.k8s.aws/",
+    "target-health.alb.ingress.k8s.aws/",
+    "cloud.google.com/load-balancer-neg-ready",
+)
+"""How the gates of the AWS Load Balancer Controller, of its predecessor and of GKE begin."""
 
 
 def check_container(
@@ -298,3 +304,25 @@ def _parse(line: str) -> LogMessage | None:
     if entry.message.startswith(log_markers.LOOP_STALLED):  # a stall never keeps an agent from being ready
         return None
     return LogMessage(_REQUEST.sub("", entry.message), entry.level not in _INFORMATION)
+
+
+def check_gates(pod: Pod) -> Issue:
+    """Return the problem of an unready pod whose containers are all ready. The usual cause is a readiness gate.
+
+    The controllers of cloud load balancers add a gate to new pods, which waits until the pod passes the load balancer's
+    health check. If only the leader passes that check, no follower is Ready, so the leader has no successor.
+    """
+    passed = {each.type for each in pod.status.conditions if each.status == "True"}
+    gates = [each.condition_type for each in pod.spec.readiness_gates if each.condition_type not in passed]
+    describe = ANY_CLUSTER.kubectl("describe pod POD")
+    if not gates:
+        return Issue(WAITS, "the pod is not ready, although its containers are", f"check its node: {describe}")
+    found = f"the readiness gate {' and '.join(gates)} keeps the pod unready, which blocks failovers and rollouts"
+    if not any(each.startswith(_LOAD_BALANCERS) for each in gates):
+        return Issue(WAITS, found, f"check the controller that sets this condition: {describe}")
+    advice = (
+        "the gate waits until the pod passes a load balancer's health check, which is normal for a new pod. If only "
+        "the leader can pass that check, as with /is-leader, change the health check or the backend as described in "
+        "docs/expose.md#use-a-cloud-load-balancer"
+    )
+    return Issue("gate", found, advice)

@@ -14,10 +14,8 @@ from raftq_k8s.cli.common.installations import AGENT, agent_variable, label_key_
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
 from raftq_k8s.cli.doctor.discovery import check_discovery
 from raftq_k8s.cli.doctor.installation import sidecar
-from raftq_k8s.cli.doctor.installation.accounts import check_accounts
-from raftq_k8s.cli.doctor.installation.containers import check_container, check_restarts
-from raftq_k8s.cli.doctor.installation.deleted_claims import check_deleted_claims
-from raftq_k8s.cli.doctor.installation.gates import check_gates
+from raftq_k8s.cli.doctor.installation.containers import check_container, check_gates, check_restarts
+from raftq_k8s.cli.doctor.installation.deletions import check_accounts, check_deleted_claims
 from raftq_k8s.cli.doctor.installation.helm_record import CHART, HelmRecord, check_record
 from raftq_k8s.cli.doctor.installation.images import check_image
 from raftq_k8s.cli.doctor.installation.issue import (
@@ -48,9 +46,9 @@ from raftq_k8s.cli.doctor.installation.placement import (
 from raftq_k8s.cli.doctor.installation.proxy import find_limited_proxy, values_without_cpu_limit
 from raftq_k8s.cli.doctor.installation.restore import check_restore
 from raftq_k8s.cli.doctor.installation.rollout import excuse_symptom, find_replaced_pods
-from raftq_k8s.cli.doctor.installation.separate_nodes import check_separate_nodes
 from raftq_k8s.cli.doctor.installation.snapshot import ReleaseObjects, ReleaseSnapshot, runs_agent
 from raftq_k8s.cli.doctor.installation.stalled_rollout import check_rollout, describe_stuck_pods, find_stuck_pods
+from raftq_k8s.cli.doctor.shared_node import check_separate_nodes
 from raftq_k8s.kube.objects import Pod
 
 _MAX_NAMES = 5

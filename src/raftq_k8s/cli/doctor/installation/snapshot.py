@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from raftq_k8s.cli.common.installations import AGENT, SIDECAR_LABEL
-from raftq_k8s.cli.doctor.installation.accounts import DeletedAccount
+from raftq_k8s.cli.doctor.installation.deletions import DeletedAccount
 from raftq_k8s.cli.doctor.installation.helm_record import HelmRecord
 from raftq_k8s.cli.doctor.installation.lost_agent import LostAgent
 from raftq_k8s.cli.doctor.installation.network import Network

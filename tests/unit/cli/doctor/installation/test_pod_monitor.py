@@ -6,7 +6,7 @@ import pytest
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
 from raftq_k8s.cli.doctor.installation.monitoring import check_monitoring
-from raftq_k8s.cli.doctor.installation.monitoring_reading import read_monitoring
+from raftq_k8s.cli.doctor.installation.reading import read_monitoring
 from raftq_k8s.kube.errors import KubeForbidden, KubeNotFound
 from tests.support.cli.stuck_objects import event, metadata
 

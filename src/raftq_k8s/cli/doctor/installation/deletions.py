@@ -1,15 +1,17 @@
-"""Reports pods whose ServiceAccount has been deleted, even if it was created again.
+"""Reports running pods whose ServiceAccount or PVC has been deleted. They stay Ready, and traffic reaches the leader.
 
-Such pods stay Ready, and traffic still reaches the leader. The fault shows only in the next failover.
+A deleted ServiceAccount is a fault even if it was created again, but that shows only in the next failover. Kubernetes
+keeps a deleted PVC only for as long as its pod.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any, Final, NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding
+from raftq_k8s.cli.common.installations import AGENT
 from raftq_k8s.cli.common.suggestions import KubeContext
-from raftq_k8s.cli.doctor.installation.issue import with_commands
-from raftq_k8s.kube.objects import ObjectMeta
+from raftq_k8s.cli.doctor.installation.issue import LOST_VOLUME_GUIDE, with_commands
+from raftq_k8s.kube.objects import ObjectMeta, Pod
 from raftq_k8s.kube.resources import Resource
 from raftq_k8s.util.timestamp import rfc3339
 
@@ -60,3 +62,20 @@ def check_accounts(deleted: Mapping[DeletedAccount, Sequence[str]], place: KubeC
             "traffic cannot follow a failover"
         )
         yield Finding.error("account", found, advice)
+
+
+def check_deleted_claims(pods: Iterable[Pod], deleted: Set[str], place: KubeContext) -> Iterator[Finding]:
+    """Report the PVCs among `deleted` that the running agents in `pods` have mounted."""
+    claims = sorted(
+        claim
+        for pod in pods
+        if pod.container(AGENT).state.running and not pod.metadata.deletion_timestamp
+        for container in (*pod.spec.containers, *pod.spec.init_containers)
+        if container.name == AGENT
+        for claim in deleted & {f"{mount.name}-{pod.metadata.name}" for mount in container.volume_mounts}
+    )
+    if claims:
+        found = f"{', '.join(claims)}: the PVC is being deleted, so its data is lost as soon as its pod is replaced"
+        advice = with_commands("save a snapshot first:", [place.raftq("snapshot save FILE")])
+        then = f"If a member leads, then replace one pod at a time (see {LOST_VOLUME_GUIDE})"
+        yield Finding.warning("volume", found, f"{advice}\n{then}")
