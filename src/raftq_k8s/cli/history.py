@@ -8,11 +8,12 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Annotated, NamedTuple
 
 import msgspec
 import typer
-from rich.console import Console, ConsoleOptions, RenderableType, RenderResult
+from rich.console import Console, ConsoleOptions, RenderResult
 from rich.table import Table
 
 from raftq_k8s.cli.common.client_options import client_command
@@ -74,7 +75,8 @@ async def history(
             Exit.FAILURE,
         )
     none = "no leader seen yet" if cluster.leader is None else "no leader changes recorded"
-    print_result(as_json, {"failovers": cluster.failovers}, draw(cluster.failovers) if cluster.failovers else none)
+    text = HistoryTable(cluster.failovers) if cluster.failovers else none
+    print_result(as_json, {"failovers": cluster.failovers}, text)
     return 0
 
 
@@ -104,7 +106,7 @@ async def _print_later(client: Client, last_term: int, as_json: bool, *, needs_c
         for failover in new:
             print(msgspec.json.encode(failover).decode(), flush=True)
     elif new:
-        show(draw(new, header=last_term < 0))
+        show(HistoryTable(new, header=last_term < 0))
     return max((failover.term for failover in new), default=last_term)
 
 
@@ -112,30 +114,24 @@ def format_duration(failover: Failover) -> str:
     """Format how long the election took, or return `-` if the previous leader is unknown."""
     if failover.from_ is None:
         return "-"
-    return (
-        format_milliseconds(failover.duration_ms)
-        if failover.duration_ms < 10
-        else format_seconds(failover.duration_ms / 1000)
-    )
+    if failover.duration_ms < 10:
+        return format_milliseconds(failover.duration_ms)
+    return format_seconds(failover.duration_ms / 1000)
 
 
-def draw(failovers: Sequence[Failover], *, header: bool = True) -> RenderableType:
-    """Draw the table of failovers. Use `header=False` to append rows to a table that was already printed."""
-    return _History(failovers, header)
-
-
-class _History:
+@dataclass
+class HistoryTable:
     """The table of failovers. In a narrow terminal, it omits the term, and then the previous leader.
 
     The widths do not depend on the reasons and times that occur, so that the rows of `--watch` line up.
     """
 
-    def __init__(self, failovers: Sequence[Failover], header: bool) -> None:
-        self._failovers = failovers
-        self._header = header
+    failovers: Sequence[Failover]
+    header: bool = True
+    """Use `False` to append rows to a table that was already printed."""
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        name = max((len(each) for change in self._failovers for each in (change.from_ or "", change.to)), default=0)
+        name = max((len(each) for change in self.failovers for each in (change.from_ or "", change.to)), default=0)
 
         def both_leaders(change: Failover) -> str:
             previous = f"{change.from_} → " if change.from_ else ""
@@ -149,11 +145,11 @@ class _History:
         for columns in ((when, term, leaders, election), (when, leaders, election), (when, new_leader, election)):
             if sum(each.width + _GAP for each in columns) + _REASON_WIDTH <= options.max_width:
                 break
-        table = Table(box=None, padding=(0, _GAP, 0, 0), pad_edge=False, header_style="dim", show_header=self._header)
+        table = Table(box=None, padding=(0, _GAP, 0, 0), pad_edge=False, header_style="dim", show_header=self.header)
         for column in columns:
             table.add_column(column.heading, no_wrap=True, min_width=column.width)
         table.add_column("reason", overflow="fold")
-        for change in self._failovers:
+        for change in self.failovers:
             table.add_row(*(column.cell(change) for column in columns), describe_change(change))
         yield table
 

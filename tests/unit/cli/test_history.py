@@ -9,7 +9,7 @@ import pytest
 from rich.console import Console
 
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
-from raftq_k8s.cli.history import draw, watch_failovers
+from raftq_k8s.cli.history import HistoryTable, watch_failovers
 from raftq_k8s.client import Failover, LeaderInfo
 from raftq_k8s.client.http import HttpRequest, HttpResponse
 from raftq_k8s.node.status import TransferCause
@@ -30,15 +30,15 @@ def lines(table, width: int = 100) -> list[str]:
 @pytest.mark.parametrize(("width", "name"), [(100, "raftq"), (80, "raftq"), (80, "payments-raftq")])
 def test_table_has_one_line_for_each_failover(width: int, name: str, snapshot: Callable[..., None]) -> None:
     failovers = msgspec.json.encode([FIRST, KILLED, MOVED]).replace(b"raftq", name.encode())
-    table = lines(draw(msgspec.json.decode(failovers, type=list[Failover])), width)
+    table = lines(HistoryTable(msgspec.json.decode(failovers, type=list[Failover])), width)
     assert len(table) == 4
     snapshot("\n".join(line[21:] for line in table))  # the time depends on the time zone
 
 
 @pytest.mark.parametrize("width", [80, 100])
 def test_later_lines_continue_the_table(width: int) -> None:
-    later = [line for each in (KILLED, MOVED) for line in lines(draw([each], header=False), width)]
-    assert lines(draw([FIRST]), width) + later == lines(draw([FIRST, KILLED, MOVED]), width)
+    later = [line for each in (KILLED, MOVED) for line in lines(HistoryTable([each], header=False), width)]
+    assert lines(HistoryTable([FIRST]), width) + later == lines(HistoryTable([FIRST, KILLED, MOVED]), width)
 
 
 class LateServer:
@@ -68,7 +68,7 @@ async def test_watched_failovers_are_printed_once_and_at_once(capsys: pytest.Cap
 
 @pytest.mark.parametrize("cause", TransferCause)
 def test_transfer_is_described_by_its_cause_in_80_columns(cause: str) -> None:
-    _, row = lines(draw([msgspec.structs.replace(MOVED, cause=cause)]), 80)
+    _, row = lines(HistoryTable([msgspec.structs.replace(MOVED, cause=cause)]), 80)
     assert row.endswith(CHANGE_REASONS[cause].text)
 
 

@@ -2,10 +2,11 @@
 
 import re
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from enum import Enum
 
 import msgspec
-from rich.console import Console, ConsoleOptions, RenderableType, RenderResult
+from rich.console import Console, ConsoleOptions, RenderResult
 from rich.segment import Segment
 from rich.text import Text
 
@@ -58,12 +59,13 @@ _VALUE_LINE = re.compile(r"  ( *[\w-]+:(?: .*)?)")
 """Matches a line of Helm values in an advice. It is shown without any margin, because indentation matters in YAML."""
 
 
-class _Report:
+@dataclass
+class FindingsReport:
     """The output of `raftq doctor`. It is not a rich table, because a table would break or crop long commands."""
 
-    def __init__(self, headline: Text, findings: Sequence[Finding]) -> None:
-        self._headline = headline
-        self._findings = sorted(findings, key=lambda each: list(_SYMBOLS).index(each.state))
+    headline: Text
+    findings: Sequence[Finding]
+    """They are shown with the worst first. Findings of equal severity keep their order."""
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         for line in self._lines(options.max_width):
@@ -72,14 +74,14 @@ class _Report:
 
     def _lines(self, width: int) -> Iterator[Text]:
         yield Text()
-        for line in wrap(self._headline.plain, width - 2):
-            yield Text.assemble(" ", (line, self._headline.style))
+        for line in wrap(self.headline.plain, width - 2):
+            yield Text.assemble(" ", (line, self.headline.style))
         yield Text()
-        check_width = max((len(each.check) for each in self._findings), default=0)
-        for finding in self._findings:
+        check_width = max((len(each.check) for each in self.findings), default=0)
+        for finding in sorted(self.findings, key=lambda each: list(_SYMBOLS).index(each.state)):
             yield from _draw_finding(finding, check_width, width)
         yield Text()
-        yield _draw_summary(self._findings)
+        yield _draw_summary(self.findings)
         yield Text()
 
 
@@ -103,8 +105,3 @@ def _draw_summary(findings: Sequence[Finding]) -> Text:
     errors, warnings = (sum(each.state is state for each in findings) for state in (Severity.ERROR, Severity.WARNING))
     counts = f"errors: {errors}, warnings: {warnings}" if errors or warnings else "no problems found"
     return Text.assemble(" ", (counts, "bold red" if errors else "bold green"))
-
-
-def draw(headline: Text, findings: Sequence[Finding]) -> RenderableType:
-    """Draw `headline`, and then the worst findings first. Findings of equal severity keep their order."""
-    return _Report(headline, findings)

@@ -8,6 +8,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime
 from enum import IntEnum, StrEnum
 from functools import partial
@@ -180,30 +181,22 @@ def as_text(picture: RenderableType) -> str:
 _Row = TypeVar("_Row")
 
 
+@dataclass
 class FittedTable(Generic[_Row]):
     """A table that drops its rightmost columns if the terminal is too narrow for them."""
 
-    def __init__(
-        self,
-        columns: Mapping[str, Callable[[_Row], str | Text]],
-        rows: Sequence[_Row],
-        style: Callable[[_Row], str],
-        min_columns: int,
-    ) -> None:
-        """Create a table. `columns` maps each heading to a function that formats the cell for one row.
-
-        The first `min_columns` columns are never dropped. If they do not fit, their contents are wrapped.
-        """
-        self._columns = columns
-        self._rows = rows
-        self._style = style
-        self._min_columns = min_columns
+    columns: Mapping[str, Callable[[_Row], str | Text]]
+    """Maps each heading to a function that formats the cell for one row."""
+    rows: Sequence[_Row]
+    style: Callable[[_Row], str]
+    min_columns: int
+    """Number of columns that are never dropped. If they do not fit, their contents are wrapped."""
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        headings = list(self._columns)
+        headings = list(self.columns)
         unlimited = options.update(width=_UNLIMITED_WIDTH)
         while console.measure(self._table(headings), options=unlimited).maximum > options.max_width:
-            if len(headings) <= self._min_columns:
+            if len(headings) <= self.min_columns:
                 yield self._table(headings, overflow="fold")
                 return
             headings.pop()
@@ -213,8 +206,8 @@ class FittedTable(Generic[_Row]):
         table = Table(box=None, padding=(0, 3, 0, 0), pad_edge=False, header_style="dim")
         for heading in headings:
             table.add_column(heading, no_wrap=overflow is None, overflow=overflow or "ellipsis")
-        for row in self._rows:
-            table.add_row(*(self._columns[heading](row) for heading in headings), style=self._style(row))
+        for row in self.rows:
+            table.add_row(*(self.columns[heading](row) for heading in headings), style=self.style(row))
         return table
 
 

@@ -26,7 +26,7 @@ from raftq_k8s.cli.common.client_options import (
     chosen_cluster,
     make_client,
 )
-from raftq_k8s.cli.common.findings import Finding, Severity, draw
+from raftq_k8s.cli.common.findings import Finding, FindingsReport, Severity
 from raftq_k8s.cli.common.member_resolver import fetch_pod_ips
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.cli.common.suggestions import KubeContext, selected
@@ -99,7 +99,8 @@ class Examination(NamedTuple):
     def draw(self) -> RenderableType:
         # Skipped settings only point to further checks, so they come last.
         hints = [each for each in self.findings if (each.check, each.state) == ("settings", Severity.SKIPPED)]
-        return draw(draw_verdict(self.verdict), [*(each for each in self.findings if each not in hints), *hints])
+        others = [each for each in self.findings if each not in hints]
+        return FindingsReport(draw_verdict(self.verdict), [*others, *hints])
 
 
 commands = typer.Typer()
@@ -164,7 +165,11 @@ async def examine(
     remote: "RemoteCluster | None" = None,
 ) -> Examination:
     """Run all applicable checks. `flags` are agent settings from the command line."""
-    reader = None if remote is None else _make_reader(remote)
+    reader = None
+    if remote is not None:
+        from raftq_k8s.cli.doctor.remote_reader import RemoteReader  # imported late because it loads slowly
+
+        reader = RemoteReader(remote)
     release = await diagnose_release(reader)
     result = await _examine_once(release, servers, token_file, flags, ca_file, reader)
     if release is None or not _has_error(result.findings) or _has_error(release.findings):
@@ -174,12 +179,6 @@ async def examine(
     if later is not None and (release.replaced_pods or later.replaced_pods):
         return await _examine_once(later, servers, token_file, flags, ca_file, reader)
     return result
-
-
-def _make_reader(remote: "RemoteCluster") -> "RemoteReader":
-    from raftq_k8s.cli.doctor.remote_reader import RemoteReader  # imported late because it loads slowly
-
-    return RemoteReader(remote)
 
 
 def _has_error(findings: Sequence[Finding]) -> bool:

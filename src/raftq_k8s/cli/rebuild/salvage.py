@@ -1,6 +1,7 @@
 """The steps of `raftq salvage`: stop the agents, read every copy, and save those that no other copy contains."""
 
 import re
+import shlex
 import shutil
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
@@ -11,12 +12,13 @@ import msgspec
 from raftq_k8s.cli.backups.sources import count_keys
 from raftq_k8s.cli.common.atomic_file import atomic_file
 from raftq_k8s.cli.common.output import Exit, print_result, warn
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.rebuild.comparison import Copy, Verdict, compare_copies, count_missing_writes
 from raftq_k8s.cli.rebuild.installation import CannotContinue
 from raftq_k8s.cli.rebuild.key_differences import compare_documents, hash_values
 from raftq_k8s.cli.rebuild.note import Note, Phase
 from raftq_k8s.cli.rebuild.preflight import Situation, check_claims, confirm_stop
-from raftq_k8s.cli.rebuild.salvage_report import CopyRow, SalvageReport, SavedFile, draw_report, rebuild_command
+from raftq_k8s.cli.rebuild.salvage_report import CopyRow, SalvageReport, SavedFile, draw_report
 from raftq_k8s.cli.rebuild.stopped_agents import StoppedAgents
 from raftq_k8s.cli.rebuild.survey import Download, Survey
 from raftq_k8s.node.offline_recovery import BackupHeader, read_backup
@@ -135,7 +137,7 @@ def _save_files(verdicts: list[Verdict], read: dict[str, _Read], folder: Path) -
                 keys=each.keys,
                 lacks_writes={rival.name: count_missing_writes(copy, rival) for rival in rivals},
                 compared_with_first=None if each is kept[0] else compare_documents(first, _hash_file(each.backup)),
-                rebuild=rebuild_command(path),
+                rebuild=selected().raftq(f"rebuild {shlex.quote(str(path))}"),
             )
         )
     return files

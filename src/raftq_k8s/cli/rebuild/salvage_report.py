@@ -1,9 +1,7 @@
 """The result of `raftq salvage`, as JSON and as text: all copies, the saved files, and the next command."""
 
-import shlex
 from collections.abc import Iterator
 from itertools import groupby
-from pathlib import Path
 
 import msgspec
 from rich.console import Group, RenderableType
@@ -12,7 +10,6 @@ from rich.table import Table
 from rich.text import Text
 
 from raftq_k8s.cli.common.output import format_count
-from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.rebuild.key_differences import KeyDifference
 
 
@@ -54,10 +51,6 @@ class SalvageReport(msgspec.Struct, frozen=True, kw_only=True):
     files: list[SavedFile]
     start_unchanged: str | None
     """The command that starts the agents on their volumes as they are, or `None` if that is not possible."""
-
-
-def rebuild_command(file: Path) -> str:
-    return selected().raftq(f"rebuild {shlex.quote(str(file))}")
 
 
 def draw_report(report: SalvageReport) -> RenderableType:

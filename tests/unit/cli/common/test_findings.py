@@ -7,7 +7,7 @@ from functools import cache
 import pytest
 from rich.text import Text
 
-from raftq_k8s.cli.common.findings import Finding, draw
+from raftq_k8s.cli.common.findings import Finding, FindingsReport
 from raftq_k8s.cli.common.output import as_text, show
 from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.doctor.installation.issue import quote, with_commands, with_values
@@ -59,7 +59,7 @@ def on_terminal(monkeypatch, capsys):
         monkeypatch.setenv("COLUMNS", str(width))
         monkeypatch.setenv("TERM", "xterm")
         monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-        show(draw(Text("Traffic is unknown"), findings))
+        show(FindingsReport(Text("Traffic is unknown"), findings))
         return Text.from_ansi(capsys.readouterr().out).plain.splitlines()
 
     return printed
@@ -98,7 +98,7 @@ def test_no_advised_command_is_wrapped_or_cut(on_terminal, width):
 
 def test_no_advised_command_is_wrapped_or_cut_in_a_pipe():
     for command in advised_commands():
-        assert as_text(draw(Text(), findings_with(command))).count(command) == 3, command
+        assert as_text(FindingsReport(Text(), findings_with(command))).count(command) == 3, command
 
 
 def test_text_around_a_command_is_wrapped(on_terminal):

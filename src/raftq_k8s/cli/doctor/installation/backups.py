@@ -59,7 +59,7 @@ def check_backups(seen: Backups, now: float) -> Iterator[Finding]:
     """Yield one finding for each CronJob. `now` is a Unix time."""
     for cron_job in seen.cron_jobs:
         name = cron_job.metadata.name
-        jobs = sorted((each for each in seen.jobs if _owns(cron_job.metadata, each.metadata)), key=_age_order)
+        jobs = sorted((each for each in seen.jobs if _owns(cron_job.metadata, each.metadata)), key=_created_at)
         # Some versions of Kubernetes leave the jobs that were started by hand out of the CronJob's status.
         successes = [cron_job.status.last_successful_time, *(each.status.completion_time for each in jobs)]
         succeeded_at = max((each.timestamp() for each in successes if each is not None), default=None)
@@ -90,11 +90,11 @@ def _find_failure(
 ) -> _Failure | None:
     """Return the latest failure that no successful backup has followed. `jobs` are the CronJob's, oldest first."""
     describe = f"describe cronjob {cron_job.metadata.name}"
-    latest_at = max([succeeded_at, *(_created_at(each.metadata) for each in jobs)])
+    latest_at = max([succeeded_at, *map(_created_at, jobs)])
     if refusal := _find_refusal(cron_job.metadata, seen.events, after=latest_at):
         return _Failure(f"the next backup job cannot be created: {refusal}", describe)
     for job in reversed(jobs):  # a job that is still running does not make up for an earlier failure
-        if job.status.completion_time is not None or _created_at(job.metadata) < succeeded_at:
+        if job.status.completion_time is not None or _created_at(job) < succeeded_at:
             break
         if failure := _check_job(job, seen, now):
             return failure
@@ -108,7 +108,7 @@ def _check_job(job: Job, seen: Backups, now: float) -> _Failure | None:
     """Return what is wrong with a job that has not succeeded, or `None` if it is merely starting or running."""
     subject = f"the backup job {job.metadata.name}"
     describe = f"describe job {job.metadata.name}"
-    pods = sorted((each for each in seen.pods if _owns(job.metadata, each.metadata)), key=_age_order)
+    pods = sorted((each for each in seen.pods if _owns(job.metadata, each.metadata)), key=_created_at)
     failed = next((each for each in job.status.conditions if (each.type, each.status) == ("Failed", "True")), None)
     if failed is None and pods and (obstacle := _find_pod_obstacle(pods[-1], seen.events)):
         return _Failure(f"{subject} cannot start: {obstacle}", f"describe pod {pods[-1].metadata.name}")
@@ -118,7 +118,7 @@ def _check_job(job: Job, seen: Backups, now: float) -> _Failure | None:
         return _Failure(f"{subject} {'could not' if failed else 'cannot'} start: {refusal}", describe)
     if failed is not None:
         return _Failure(f"{subject} failed: {quote(failed.message) or failed.reason}", describe)
-    age_s = now - _created_at(job.metadata)
+    age_s = now - _created_at(job)
     has_started = any(each.running or each.status.phase == "Succeeded" for each in pods) if pods else job.status.active
     if not has_started and age_s > _START_S:
         command = f"describe pod {pods[-1].metadata.name}" if pods else describe
@@ -167,9 +167,5 @@ def _owns(owner: ObjectMeta, owned: ObjectMeta) -> bool:
     return any(each.uid == owner.uid for each in owned.owner_references)
 
 
-def _created_at(metadata: ObjectMeta) -> float:
-    return datetime.fromisoformat(metadata.creation_timestamp or rfc3339()).timestamp()
-
-
-def _age_order(subject: Job | Pod) -> float:
-    return _created_at(subject.metadata)
+def _created_at(subject: Job | Pod) -> float:
+    return datetime.fromisoformat(subject.metadata.creation_timestamp or rfc3339()).timestamp()

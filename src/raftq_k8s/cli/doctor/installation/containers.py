@@ -114,11 +114,7 @@ def _describe_waiting(name: str, waiting: ContainerWaiting, events: Sequence[Eve
     if waiting.reason not in STARTING:
         found = f"the {name} container cannot start: {_without_names(waiting.message) or waiting.reason}"
         return Issue("container", found, "check the container's image and command, and the node's container runtime")
-    return _describe_creation(events, is_new=is_new)
-
-
-def _describe_creation(events: Sequence[Event], *, is_new: bool) -> Issue:
-    """Diagnose a pod whose containers are being created. The result is the same for all of these containers."""
+    # The pod's containers are being created. The result is the same for all of them.
     if obstacle := find_obstacle(events):
         message = _without_names(obstacle.message)
         if _MISSING_KEY.search(message):

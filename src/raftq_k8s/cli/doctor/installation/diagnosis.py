@@ -105,8 +105,8 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
     if not findings and not seen.releases:
         findings.append(_describe_absence(seen, place, release))
     is_installed = bool(seen.releases or seen.lost_agents)
-    has_ready_pod = any(pod.is_ready for each in seen.releases for pod in each.pods)
-    is_down = is_installed and not has_ready_pod and "list pods" not in seen.denied
+    pods = [pod for each in seen.releases for pod in each.pods]
+    is_down = is_installed and not any(pod.is_ready for pod in pods) and "list pods" not in seen.denied
     failed = {name for each in of_pods if each.finding.state is Severity.ERROR for name in each.pods}
     replaced = frozenset(
         pod
@@ -119,7 +119,7 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
         findings += check_deleted_claims(each.pods, seen.deleted_claims, place)
         if stalled := check_rollout(each, replaced, place):
             findings.append(stalled)
-    return Diagnosis(tuple(findings), seen.has_agents, of_pods, is_down, replaced)
+    return Diagnosis(tuple(findings), any(map(runs_agent, pods)), of_pods, is_down, replaced)
 
 
 def _relevant_records(seen: ReleaseSnapshot, release: str | None, *, has_cause: bool) -> Iterator[HelmRecord]:

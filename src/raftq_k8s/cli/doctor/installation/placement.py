@@ -207,26 +207,21 @@ def _keep_claim(issue: Issue) -> Issue:
     return Issue(issue.check, issue.found, _KEEP_CLAIM, sidecar_advice=_KEEP_CLAIM)
 
 
-def _names(classes: Sequence[StorageClass] | None) -> list[str]:
-    return [each.metadata.name for each in classes or ()]
-
-
 def _advise(classes: Sequence[StorageClass] | None) -> str:
-    if classes is not None and not classes:
+    if classes is None:
+        choice = f"a class that `{ANY_CLUSTER.kubectl('get storageclass')}` lists"
+    elif classes:
+        choice = " or ".join(each.metadata.name for each in classes)
+    else:
         return "the Kubernetes cluster has no StorageClass at all, so install a storage driver that provides one"
-    choice = (
-        f" to {' or '.join(_names(classes))}"
-        if classes
-        else f" to a class that `{ANY_CLUSTER.kubectl('get storageclass')}` lists"
-    )
-    return f"set the Helm value persistence.storageClass{choice}"
+    return f"set the Helm value persistence.storageClass to {choice}"
 
 
 def _choose(classes: Sequence[StorageClass] | None) -> tuple[str, ...]:
     if classes is not None and not classes:
         return ()
-    names = _names(classes)
-    return (f'persistence.storageClass="{names[0] if len(names) == 1 else "CLASS"}"',)
+    name = classes[0].metadata.name if classes and len(classes) == 1 else "CLASS"
+    return (f'persistence.storageClass="{name}"',)
 
 
 _CURES = (

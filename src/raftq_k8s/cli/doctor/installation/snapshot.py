@@ -125,8 +125,3 @@ class ReleaseSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Other namespaces in which raftq is installed. Filled in only if the selected namespace has no installation."""
     denied: tuple[str, ...] = ()
     """RBAC permissions that the user lacks in the namespace, such as `list events`."""
-
-    @property
-    def has_agents(self) -> bool:
-        """Whether at least one agent container is running."""
-        return any(runs_agent(pod) for release in self.releases for pod in release.pods)

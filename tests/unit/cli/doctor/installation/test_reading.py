@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from raftq_k8s.cli.doctor.installation.diagnosis import _find_troubles
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
+from raftq_k8s.cli.doctor.installation.diagnosis import _find_troubles, diagnose
 from raftq_k8s.cli.doctor.installation.reading import ReleaseReader
 from tests.support.cli.listed_neighbors import policy
 from tests.support.cli.stored_objects import StoredObjects
@@ -33,7 +34,8 @@ def read(api, release=None):
 def test_healthy_release_costs_nine_requests_and_needs_only_the_pods():
     api = StoredObjects(pods=[ready_pod(0)])
     seen = read(api)
-    assert (seen.releases[0].is_ready, seen.has_agents, seen.denied, len(api.asked)) == (True, True, (), 9)
+    has_agents = diagnose(seen, ANY_CLUSTER).has_agents
+    assert (seen.releases[0].is_ready, has_agents, seen.denied, len(api.asked)) == (True, True, (), 9)
 
 
 @pytest.mark.parametrize("is_listed", [False, True], ids=["chart", "own StatefulSet"])
