@@ -237,9 +237,9 @@ async def recover(
             param_hint="'CLUSTER'",
         )
     before = await client.status()
-    if cluster is not None and before.cluster != cluster:
-        return fail(f"cannot recover cluster {cluster}: {_describe_mismatch(before)}", Exit.FAILURE)
     if cluster is not None:
+        if before.cluster != cluster:
+            return fail(f"cannot recover cluster {cluster}: {_describe_mismatch(before)}", Exit.FAILURE)
         if (refusal := await find_refusal(client, before)) is not None:
             return fail(refusal, Exit.FAILURE)
         if before.fenced is not None:
@@ -253,22 +253,17 @@ async def recover(
             return fail(refusal, Exit.FAILURE)
         new = await client.recover(cluster)
         after = await _wait_for(client, lambda status: status.cluster == new and status.established)
-        unfinished = (
-            f"{before.member} accepted the request, but has not confirmed within {_RESTART_TIMEOUT_S:g} s that it is "
-            f"the leader of the new cluster {new}"
-        )
+        goal = f"is the leader of the new cluster {new}"
         done = f"{before.member} is now the leader and only member of the new cluster {new}"
     else:
         new = str(join)
         await client.join(new)
         after = await _wait_for(client, lambda status: status.cluster == new)
-        unfinished = (
-            f"{before.member} accepted the request, but has not confirmed within {_RESTART_TIMEOUT_S:g} s that it has "
-            f"joined cluster {new}"
-        )
+        goal = f"has joined cluster {new}"
         done = f"{before.member} has joined cluster {new}"
     if after is None:
-        return fail(f"{unfinished}{await _explain_wait(client)}", Exit.OUTCOME_UNKNOWN)
+        unfinished = f"{before.member} accepted the request, but has not confirmed within {_RESTART_TIMEOUT_S:g} s"
+        return fail(f"{unfinished} that it {goal}{await _explain_wait(client)}", Exit.OUTCOME_UNKNOWN)
     print_result(as_json, {"cluster": new, "member": after.member, "term": after.term}, done)
     return 0
 
@@ -309,10 +304,8 @@ async def _wait_for(client: Client, condition: Callable[[AgentStatus], bool]) ->
     loop = asyncio.get_running_loop()
     deadline = loop.time() + _RESTART_TIMEOUT_S
     while loop.time() < deadline:
-        try:
+        with contextlib.suppress(ClientError):
             if condition(status := await client.status()):
                 return status
-        except ClientError:
-            pass
         await asyncio.sleep(_POLL_INTERVAL_S)
     return None

@@ -77,13 +77,11 @@ def restore(
         data.mkdir(parents=True, exist_ok=True)
         begun = offline_recovery.start_from_backup(SqliteVolume(data, MemberId(name)), heading, state, cluster)
         write_recovery_record(data, RecoveryRecord(begun.cluster, recovered_from=heading.cluster))
-    except ConfigError as error:
-        raise typer.Exit(fail(str(error), Exit.USAGE)) from None
     except SnapshotDamaged as error:
         raise typer.Exit(fail(f"{backups.input_name(file)}: {error}", Exit.FAILURE)) from None
     except OSError as error:
         raise typer.Exit(fail(f"{error.filename or data}: {error.strerror or error}", Exit.USAGE)) from None
-    except DAMAGED as error:
+    except (ConfigError, *DAMAGED) as error:
         raise typer.Exit(fail(str(error), Exit.USAGE)) from None
     print_result(
         json,

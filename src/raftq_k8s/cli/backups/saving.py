@@ -68,13 +68,7 @@ async def save(
         )
     except OSError as error:
         return fail(f"cannot write {file}: {error.strerror}", Exit.FAILURE)
-    result = {
-        "file": str(file),
-        "bytes": saved.size_bytes,
-        "applied_index": saved.header.index,
-        "caught_up": saved.is_caught_up,
-    }
-    print_result(as_json, result, _describe_saved(file, saved))
+    print_result(as_json, _summarize(file, saved) | {"caught_up": saved.is_caught_up}, _describe_saved(file, saved))
     return 0 if saved.is_caught_up else _fail_as_stale(saved, str(file))
 
 
@@ -104,6 +98,10 @@ def _advise_without_leader() -> str:
         f"{selected().on_kubernetes('salvage DIR')} (see docs/recovery.md#you-have-only-volumes-or-archives). "
         "Elsewhere, stop an agent, and run raftq snapshot show VOLUME --document"
     )
+
+
+def _summarize(file: Path, saved: backups.Download) -> dict[str, object]:
+    return {"file": str(file), "bytes": saved.size_bytes, "applied_index": saved.header.index}
 
 
 def _describe_saved(file: Path, saved: backups.Download) -> str:
@@ -166,10 +164,7 @@ async def backup(
     except OSError as error:
         return fail(f"cannot save a backup in {path}: {error.strerror}{_advise(error, folder)}", Exit.FAILURE)
     folder.prune(BackupFile(saved.header.index, file.name, folder.cluster))
-    result = {
-        "file": str(file),
-        "bytes": saved.size_bytes,
-        "applied_index": saved.header.index,
+    result = _summarize(file, saved) | {
         "cluster": folder.cluster,
         "deleted": [str(each) for each in folder.deleted],
         "other_clusters": folder.other_clusters(),

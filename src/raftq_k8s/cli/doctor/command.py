@@ -214,15 +214,15 @@ async def _examine_once(
     async with make_client(servers, token_file, HTTP_TIMEOUT_S, ca_file=ca_file, local=local, remote=remote) as client:
         fetched = await fetch_view(client, remote)
         view = require_cluster(fetched)
+        running = view if isinstance(view, ClusterView) else None
         routes = asyncio.create_task(_read_routes(planned, reader))
         node_proxies = asyncio.create_task(_read_node_proxies(planned, reader))
         if planned is not None:
-            checks += _environment_checks(planned, view, client)
+            checks += _environment_checks(planned, running, client)
         if isinstance(view, ClusterView):
             checks += _cluster_checks(view, client, reader, routes, known, place)
             superseded = {each.finding for each in known if is_superseded(each, view)}
             of_release = tuple(each for each in of_release if each not in superseded)
-        running = view if isinstance(view, ClusterView) else None
         checks.append((PREFERENCES, examine_preferences(planned, running, client)))
         checks.append((NODE_PROXY, _check_node_proxies(node_proxies)))
         checks.append((BACKUP, _check_backups(reader)))
@@ -302,8 +302,8 @@ async def _check_monitoring(reader: "RemoteReader | None") -> list[Finding]:
     return list(check_monitoring(await reader.read_monitoring()))
 
 
-def _environment_checks(planned: ResolvedConfig, view: ClusterView | Finding, client: Client) -> Iterator[_Check]:
-    members = [each.name for each in view.members] if isinstance(view, ClusterView) and view.cluster else []
+def _environment_checks(planned: ResolvedConfig, view: ClusterView | None, client: Client) -> Iterator[_Check]:
+    members = [each.name for each in view.members] if view is not None and view.cluster else []
     yield "cpu", _check_cpu(planned, view, client)
 
     async def with_pod_ips(check: Callable[..., Awaitable[list[Finding]]]) -> list[Finding]:
@@ -312,7 +312,7 @@ def _environment_checks(planned: ResolvedConfig, view: ClusterView | Finding, cl
     yield "DNS", with_pod_ips(check_dns)
     yield "peers", with_pod_ips(check_peers)
     yield "certificates", check_certificates(planned)
-    yield "kubernetes", check_kubernetes(planned, view if isinstance(view, ClusterView) else None)
+    yield "kubernetes", check_kubernetes(planned, view)
 
 
 async def _check_volume(planned: ResolvedConfig, *, is_hung: bool) -> list[Finding]:
@@ -323,8 +323,8 @@ async def _check_volume(planned: ResolvedConfig, *, is_hung: bool) -> list[Findi
     return await asyncio.to_thread(check_volume, folder)
 
 
-async def _check_cpu(planned: ResolvedConfig, view: ClusterView | Finding, client: Client) -> list[Finding]:
-    own = [each for each in view.members if each.name == planned.name] if isinstance(view, ClusterView) else []
+async def _check_cpu(planned: ResolvedConfig, view: ClusterView | None, client: Client) -> list[Finding]:
+    own = [each for each in view.members if each.name == planned.name] if view is not None else []
     timing = await fetch_timing(client, own[0]) if own else None
     return await asyncio.to_thread(check_cpu, None if timing is None else timing.has_stalled_recently)
 
@@ -394,8 +394,10 @@ async def _read_routes(planned: ResolvedConfig | None, reader: "RemoteReader | N
             return None
     except TimeoutError:
         reason = f"the Kubernetes API did not respond within {_ENDPOINTS_TIMEOUT_S:g} s"
-    except endpoints.EndpointsUnreadable as error:
+    except (NotInCluster, KubeError) as error:
         reason = str(error)
+        if reader is not None and isinstance(error, KubeForbidden):
+            reason = "your account needs permission to list services and endpointslices"
     return Finding.skipped(endpoints.CHECK, f"not checked: {reason}")
 
 

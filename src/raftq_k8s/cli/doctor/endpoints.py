@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding
-from raftq_k8s.cli.common.installations import list_installed
+from raftq_k8s.cli.common.installations import NAME_LABEL, list_installed
 from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.doctor.ingress import read_ingresses
 from raftq_k8s.cli.doctor.installation.issue import with_commands
@@ -18,8 +18,7 @@ from raftq_k8s.controllers.pod_model import FOLLOWER, LEADER
 from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES, reserved_slice
 from raftq_k8s.controllers.routing.services import selecting_services
 from raftq_k8s.features.leader_services.definition import SOURCE_LABEL
-from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
-from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.objects import SERVICE_LABEL, EndpointSlice, Service
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, POD_METADATA, PODS, SERVICES
 from raftq_k8s.kube.slice_writes import is_managed_by_agents
@@ -34,13 +33,8 @@ NO_SERVICE = Finding.warning(
     "create a Service as described in docs/expose.md; if the chart's Service was deleted, upgrade the Helm "
     "release to restore it",
 )
-_NAME = "app.kubernetes.io/name"
 _POD_NAME = "statefulset.kubernetes.io/pod-name"
-_RELEASE_LABELS = (_NAME, "app.kubernetes.io/instance")
-
-
-class EndpointsUnreadable(Exception):
-    """The Services or EndpointSlices could not be read, for example because an RBAC permission is missing."""
+_RELEASE_LABELS = (NAME_LABEL, "app.kubernetes.io/instance")
 
 
 class Mismatch(NamedTuple):
@@ -104,17 +98,12 @@ def _has_kubernetes_endpoint(slices: Sequence[EndpointSlice]) -> bool:
 
 
 async def read_in_pod(pod: str, label_key: str, direct_route: str) -> list[ServiceEndpoints]:
-    """Call `read_selecting_services` with the service account of the agent pod `pod`. Raises `EndpointsUnreadable`."""
+    """Call `read_selecting_services` with the service account of the agent pod `pod`. Also raises `NotInCluster`."""
+    api = KubeClient(KubeClientConfig.in_cluster())
     try:
-        api = KubeClient(KubeClientConfig.in_cluster())
-        try:
-            return await read_selecting_services(
-                api, label_key, [(await api.get(POD_METADATA, pod)).labels], direct_route
-            )
-        finally:
-            await api.close()
-    except (NotInCluster, KubeError) as error:
-        raise EndpointsUnreadable(str(error)) from error
+        return await read_selecting_services(api, label_key, [(await api.get(POD_METADATA, pod)).labels], direct_route)
+    finally:
+        await api.close()
 
 
 async def read_selecting_services(
@@ -138,7 +127,7 @@ async def read_selecting_services(
     in_use = [each.metadata.labels for each in pods]
     # A release that is scaled to 0 has no pods, but still has its headless Service.
     headless = [each.spec.selector or {} for each in services if each.metadata.name.endswith("-headless")]
-    in_use += [each for each in headless if each.get(_NAME) == "raftq"]
+    in_use += [each for each in headless if each.get(NAME_LABEL) == "raftq"]
     beyond_pool = selecting_services(services, pod_labels[0], label_key)[_bridge_capacity(statefulset, slices) :]
     ingresses = await read_ingresses(api, services)
     found = []

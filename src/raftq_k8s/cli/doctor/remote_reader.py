@@ -3,7 +3,7 @@
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.installations import installation_of, label_key_of, list_installed
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.cli.doctor.endpoints import EndpointsUnreadable, ServiceEndpoints, read_selecting_services
+from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints, read_selecting_services
 from raftq_k8s.cli.doctor.installation.backups import Backups
 from raftq_k8s.cli.doctor.installation.diagnosis import Diagnosis, diagnose
 from raftq_k8s.cli.doctor.installation.monitoring import Monitoring
@@ -14,7 +14,7 @@ from raftq_k8s.cli.doctor.shared_node import find_usable_nodes
 from raftq_k8s.cli.remote.cluster import RemoteCluster
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, parse_config_map
-from raftq_k8s.kube.errors import KubeError, KubeForbidden
+from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import Service
 from raftq_k8s.kube.resources import CONFIG_MAPS, NODES, PODS
 
@@ -52,20 +52,12 @@ class RemoteReader:
         return parse_config_map(await self.remote.wait_for(self._api.get(CONFIG_MAPS, name)))
 
     async def read_endpoints(self) -> list[ServiceEndpoints] | None:
-        """Read the Services that select the leader label, or return `None` if there are no pods.
-
-        Raises `EndpointsUnreadable`.
-        """
+        """Read the Services that select the leader label, or return `None` if there are no pods. Raises `KubeError`."""
         if not self.remote.pods:
             return None
         labels = [pod.metadata.labels for pod in self.remote.pods]
-        try:
-            key = label_key_of(self.remote.pods[0])
-            return await self.remote.wait_for(read_selecting_services(self._api, key, labels, services=self._services))
-        except KubeForbidden as error:
-            raise EndpointsUnreadable("your account needs permission to list services and endpointslices") from error
-        except KubeError as error:
-            raise EndpointsUnreadable(str(error)) from error
+        key = label_key_of(self.remote.pods[0])
+        return await self.remote.wait_for(read_selecting_services(self._api, key, labels, services=self._services))
 
     async def read_node_proxies(self) -> NodeProxies | None:
         """Read the installation's node proxies, or return `None` if it has none or they cannot be read."""

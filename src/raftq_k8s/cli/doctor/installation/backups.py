@@ -15,7 +15,7 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding
-from raftq_k8s.cli.common.installations import installation_of
+from raftq_k8s.cli.common.installations import NAME_LABEL, installation_of
 from raftq_k8s.cli.common.output import format_seconds
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
 from raftq_k8s.cli.doctor.installation.containers import STARTING, find_obstacle
@@ -25,7 +25,6 @@ from raftq_k8s.kube.objects import CronJob, Job, ObjectMeta, Pod
 from raftq_k8s.util.timestamp import rfc3339
 
 BACKUP: Final = "backup"
-_NAME_LABEL: Final = "app.kubernetes.io/name"
 _NAME: Final = "raftq-backup"
 """Name label of the chart's backup pods, and name of the CronJob in `deploy/backup`, which has no labels."""
 _START_S: Final = 120.0
@@ -50,7 +49,7 @@ class _Failure(NamedTuple):
 def is_backup(cron_job: CronJob, releases: Collection[str]) -> bool:
     """Return whether a CronJob backs up one of the chart's `releases`, or comes from `deploy/backup`."""
     pod_labels = cron_job.spec.job_template.spec.template.metadata.labels
-    if pod_labels.get(_NAME_LABEL) == _NAME and (release := installation_of(cron_job.metadata, pod_labels)):
+    if pod_labels.get(NAME_LABEL) == _NAME and (release := installation_of(cron_job.metadata, pod_labels)):
         return release in releases
     return cron_job.metadata.name == _NAME
 
