@@ -67,10 +67,7 @@ class BenchRequest(NamedTuple):
 
 
 class Load(msgspec.Struct):
-    """The result of one benchmark run: its throughput and latency.
-
-    The throughput (`per_second`) counts error responses too. `failed` counts error responses and lost connections.
-    """
+    """The result of one run. `per_second` counts error responses too. `failed` counts them and lost connections."""
 
     per_second: int
     p50_ms: float

@@ -29,10 +29,7 @@ A member may announce a new leader just before it records the change. If all att
 together with the next one.
 """
 _ATTEMPTS_FOR_CAUSE = 3
-"""Number of attempts that `raftq history --watch` makes to find the cause of a leadership transfer.
-
-After that, the transfer is printed without its cause.
-"""
+"""Number of attempts after which `raftq history --watch` prints a leadership transfer without its cause."""
 _RETRY_S = 0.1
 """Step, in seconds, of the linear back-off between attempts to fetch the leader history."""
 _GAP = 2

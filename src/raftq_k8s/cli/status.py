@@ -91,10 +91,7 @@ def _json_fields(view: ClusterView) -> dict[str, object]:
 
 
 def _essentials(view: ClusterView) -> tuple[object, ...]:
-    """Return the fields that `raftq status --watch` compares to detect a change.
-
-    Piped output is printed again only if one of these fields changes.
-    """
+    """Return the fields that `raftq status --watch` compares (see `LiveView.essentials`)."""
     members = tuple(
         (each.name, each.role, each.waiting_for, each.pod_ready, each.application_healthy, each.disk_stalled_s is None)
         for each in view.members
@@ -218,10 +215,7 @@ def _tolerance(view: ClusterView) -> tuple[str, str]:
 
 
 class _Facts:
-    """The summary line of `raftq status`, made of short items separated by " · ".
-
-    It wraps between items if possible.
-    """
+    """A line of short items that are separated by " · ". It wraps between items if possible."""
 
     def __init__(self, *facts: Text) -> None:
         self._facts = facts

@@ -1,8 +1,8 @@
 """`raftq doctor`: runs read-only checks of a cluster, and prints the problems that it finds.
 
-The cluster is checked over HTTP (`cluster.py`, `routing.py`, `singletons.py` and `workloads.py`). In an agent's pod,
+The cluster is checked over HTTP (`cluster.py`, `routing.py`, and the checks in `cli/optional/`). In an agent's pod,
 the checks in `environment.py` also run, using the agent's settings from the environment variables. With a kubeconfig,
-the package `doctor.release` first looks in Kubernetes for reasons why pods are not ready.
+the package `installation` first looks in Kubernetes for reasons why pods are not ready.
 """
 
 import asyncio
@@ -375,10 +375,7 @@ async def _check_spread(view: ClusterView, reader: "RemoteReader | None") -> lis
 async def _check_routing(
     view: ClusterView, routes: Awaitable[_Routes], known: Sequence[PodFinding], place: KubeContext
 ) -> list[Finding]:
-    """Check that traffic reaches the leader.
-
-    If the EndpointSlices cannot be read, only the problems that the agents report are included.
-    """
+    """Check the routing. If the EndpointSlices cannot be read, only the problems that the agents report count."""
     if isinstance(services := await routes, Finding):
         return [*check_routing(view, None, known, place), services]
     return list(check_routing(view, services, known, place))
@@ -402,14 +399,12 @@ async def _read_routes(planned: ResolvedConfig | None, reader: "RemoteReader | N
 
 
 def _servers_to_ask(given: list[str] | None, config: AgentConfig) -> list[str]:
-    """Return the URLs given with `--server`, or else the URL of the agent in this pod."""
     scheme = "https" if config.http_tls_cert else "http"
     host = config.http_host or "127.0.0.1"
     return given or [f"{scheme}://{join_address(host, config.http_port)}"]
 
 
 def _local_tls(planned: ResolvedConfig) -> LocalTls | None:
-    """Return the TLS settings of the agent in this pod, or `None` if its HTTP API has no certificate."""
     config = planned.config
     if not config.http_tls_cert:
         return None

@@ -55,10 +55,7 @@ _Right: TypeAlias = tuple[str, Resource[Any], str]
 
 
 def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding]:
-    """Load and check the agent's settings from `flags` and the environment.
-
-    Returns the resolved settings and a finding. The settings are `None` if they are missing or invalid.
-    """
+    """Load and check the agent's settings from `flags` and the environment. They are `None` if missing or invalid."""
     try:
         loaded = load_config(list(flags), os.environ)
         if not (loaded.peers or loaded.service):

@@ -21,10 +21,7 @@ _GUIDE = "docs/route-to-leader.md"
 
 
 def is_superseded(known: PodFinding, cluster: ClusterView) -> bool:
-    """Return whether `check_routing` reports the same unready pods as the earlier finding `known`.
-
-    If so, `known` is not printed.
-    """
+    """Return whether `check_routing` reports the same unready pods as the earlier finding `known`."""
     unready = {each.name for each in cluster.members if each.pod_ready is False and each.role != "away"}
     if cluster.leader is not None and not cluster.has_problem(problems.POD_NOT_READY):
         unready.discard(cluster.leader)

@@ -178,7 +178,6 @@ def _describe_crash(name: str, crash: Terminated, events: Sequence[Event], said:
 
 
 def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | None") -> Issue:
-    """Diagnose a container that is running but not ready."""
     if events and events[0].reason == "NodeNotReady":
         return Issue(
             "node",

@@ -71,10 +71,7 @@ class Diagnosis(NamedTuple):
 
 
 def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = None) -> Diagnosis:
-    """Explain why the pods of the raftq Helm releases are not ready.
-
-    `seen` holds the objects that were read from Kubernetes. `release` is the value of `--release`.
-    """
+    """Explain why the pods of the raftq Helm releases are not ready. `release` is the value of `--release`."""
     restores = {each.name: restore for each in seen.releases if (restore := check_restore(each, place)) is not None}
     stopped = {name for name, found in restores.items() if found.state is Severity.ERROR}
     unready = [each for each in seen.releases if not each.is_ready and each.name not in stopped]

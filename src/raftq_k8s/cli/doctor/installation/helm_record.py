@@ -67,10 +67,7 @@ def decode_record(data: bytes) -> HelmRecord:
 
 
 def unfinished_secrets(secrets: Iterable[ObjectMeta]) -> list[str]:
-    """Return the names of the Helm Secrets that hold a failed or pending revision.
-
-    Only the latest revision of each Helm release is considered.
-    """
+    """Return the names of the Secrets that hold the latest revision of a Helm release, if it is failed or pending."""
     latest: dict[str, ObjectMeta] = {}
     for secret in sorted(secrets, key=lambda each: int(each.labels.get("version", 0))):
         latest[secret.labels.get("name", "")] = secret

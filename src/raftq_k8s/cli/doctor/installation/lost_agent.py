@@ -53,7 +53,6 @@ def find_empty_services(
 
 
 def describe_lost_agent(lost: LostAgent) -> Finding:
-    """Return the error for a StatefulSet that has lost its agent."""
     found = f"an update has removed the agent from the StatefulSet {lost.statefulset}, so raftq labels no leader there"
     advice = (
         "if Helm manages the StatefulSet, repeat the upgrade with the --post-renderer that runs raftq sidecar, because "

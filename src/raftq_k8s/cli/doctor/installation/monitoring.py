@@ -58,7 +58,6 @@ class Monitoring(NamedTuple):
 
 
 def check_monitoring(seen: Monitoring) -> Iterator[Finding]:
-    """Yield the findings about each PodMonitor and PrometheusRule."""
     if seen.error is not None:
         yield Finding.skipped(MONITORING, f"the selectors of Prometheus are not checked: {seen.error}")
         for each in seen.pod_monitors:

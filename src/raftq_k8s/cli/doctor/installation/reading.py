@@ -201,7 +201,6 @@ class ReleaseReader:
             return ()
 
     async def _list_storage_classes(self) -> tuple[StorageClass, ...] | None:
-        """List the StorageClasses, or return `None` if the user lacks the permission."""
         try:
             return await self._api.list(STORAGE_CLASSES)
         except KubeForbidden:
@@ -220,7 +219,6 @@ class ReleaseReader:
         return dict(zip(places, logs, strict=True))
 
     async def _read_log(self, pod: str, container: str) -> str:
-        """Read a container's last log lines, or return an empty string if the log cannot be read."""
         try:
             return await self._api.read_log(pod, container, _LOG_LINES)
         except KubeForbidden:

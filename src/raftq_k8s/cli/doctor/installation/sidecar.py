@@ -35,7 +35,6 @@ def check_sidecar(release: ReleaseObjects) -> Iterator[Finding]:
 
 
 def advise_sidecar(issue: Issue) -> str:
-    """Return the advice for a problem with a pod of the user's own StatefulSet."""
     if issue.sidecar_advice:
         return issue.sidecar_advice
     if issue.values and all(each.startswith("resources.") for each in issue.values):

@@ -17,7 +17,6 @@ _HELM_RELEASE = "meta.helm.sh/release-name"
 
 
 def runs_agent(pod: Pod) -> bool:
-    """Return whether the agent's container in `pod` is running."""
     return any(each.name == AGENT and each.state.running for each in pod.status.container_statuses)
 
 
