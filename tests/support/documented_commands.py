@@ -131,7 +131,6 @@ TESTED_ELSEWHERE = {
     ("docs/install.md", "make deploy"): "e2e/main_use/test_first_steps.py",
     ("docs/design/releasing.md", "make release"): "unit/tools/release/test_main.py",
     ("docs/cli.md", "python3 -m venv"): "integration/test_installation.py",
-    ("docs/optional/python-election.md", "pip wheel"): "integration/test_installation.py",
     ("docs/cli.md", "raftq --namespace raftq status"): "unit/cli/remote/test_cluster.py",
     ("docs/cli.md", "raftq --namespace raftq doctor"): "e2e/main_use/test_stuck_install.py",
     ("docs/optional/cli.md", "raftq --namespace raftq elections move"): "unit/cli/optional/test_elections.py",
