@@ -21,7 +21,7 @@ from typing import Any
 import pytest
 import yaml
 
-from raftq_k8s.release import commit
+from raftq_k8s.release import VERSION, commit
 from tests.support import processes, timeouts
 from tests.support.cluster import images
 from tests.support.cluster.cluster_access import CHART, Access, Image, helm, kubectl
@@ -37,14 +37,14 @@ from tests.support.waiting import eventually
 GUIDE = "docs/route-to-leader.md"
 CHANGES = "docs/change-your-application.md"
 EXPOSE = "docs/expose.md"
+INSTALL = "docs/install.md"
 MONITORING = "docs/monitoring.md"
+OPERATIONS = "docs/operations.md"
 UPGRADE = "docs/upgrade.md"
 APPLY_WITHOUT_WAITING = APPLY.replace(" --wait", "")
 REGISTRY = "registry.example.org"
 NOT_RUN = re.compile(r"^make test|^make demo$|^kind create")
 """What `.ci/new-user` runs, and what needs the real kind."""
-BY_HAND = "^make image|^echo 'image|--create-namespace"
-"""The quick start's alternative to `make deploy`."""
 COMMAND = re.compile(r"(?:'[^']*'|[^'\n])+")
 """A line of a script, which continues while a quotation is open."""
 READY_LINES = {"port-forward": "Forwarding from", "ARGS=--ui": "http://"}
@@ -248,7 +248,7 @@ def test_commands_of_the_readme_work(terminal: Terminal) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
-    *steps, uninstall, delete, remove_file = commands_of("docs/quick-start.md", without=BY_HAND)
+    *steps, uninstall, delete, remove_file = commands_of("docs/quick-start.md")
     [monitoring] = [block.text for block in values_blocks() if block.page == MONITORING]
     with operator_kinds():
         outputs = follow(steps, terminal)
@@ -262,8 +262,7 @@ def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
     assert sorted(keys) == ["extraContainers", "extraVolumes", "image", "leaderPorts", "monitoring"]
     assert labels == {"kube-prometheus-stack"}
     assert "[y/N]" not in outputs["make deploy"]
-    assert "[y/N]" in output_of(outputs, "deploy IMAGE=")
-    assert roles(output_of(outputs, "deploy IMAGE=")) == ONE_LEADER
+    assert roles(outputs["make deploy"]) == ONE_LEADER
     assert roles(output_of(outputs, "get pods")) == ONE_LEADER
     assert '"role": "leader"' in output_of(outputs, "urlopen")
     assert {*re.findall(r"^raftq_\w+", output_of(outputs, "/metrics"), re.MULTILINE)} == {"raftq_term", "raftq_role"}
@@ -272,9 +271,11 @@ def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
-def test_helm_install_of_the_quick_start_and_routing_guide_work_for_an_unchanged_program(terminal: Terminal) -> None:
+def test_installation_by_hand_and_routing_guide_work_for_an_unchanged_program(terminal: Terminal) -> None:
     release = terminal.release
-    follow([each for each in commands_of("docs/quick-start.md") if re.search(BY_HAND, each)], terminal)
+    build_and_load = [each for each in commands_of(INSTALL) if re.match("make image$|kind load", each)]
+    terminal.values_file.write_text(yaml.safe_dump({"image": {"repository": "localhost/raftq", "tag": VERSION}}))
+    follow([*build_and_load, command_of(INSTALL, "--create-namespace")], terminal)
     values = web_server(pod_spec(release)["containers"][0]["image"])
     terminal.edit_values(values)
     release.kubectl("apply", "--filename=-", feed=yaml.safe_dump(documented_file("web-service.yaml")))
@@ -359,7 +360,9 @@ def test_each_change_to_the_guides_mosquitto_takes_effect_with_the_same_command(
 @pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_guide_adds_a_volume_to_a_running_application(terminal: Terminal, image: Image) -> None:
     release, values = terminal.release, web_server(image.name)
-    delete_statefulset, delete_first_pod, show_claims = commands_of(GUIDE, without="^helm|mosquitto")
+    delete_statefulset = command_of(OPERATIONS, "delete statefulset")
+    delete_first_pod = command_of(OPERATIONS, "delete pod")
+    show_claims = command_of(OPERATIONS, "get pvc")
     install(terminal, image, values)
     release.wait_settled()
 
@@ -431,7 +434,9 @@ def test_deploying_again_repairs_a_failed_attempt_and_rolls_out_changed_code(ter
     helm("install", "raftq", CHART, "--namespace", release.namespace, "--create-namespace", *missing)
     eventually(lambda: len(pod_ids(release)) == len(MEMBERS), "the pods of the failed attempt", every_s=0.5)
 
-    assert roles(terminal.run(command)) == ONE_LEADER
+    output = terminal.run(command)
+    assert "[y/N]" in output
+    assert roles(output) == ONE_LEADER
     first = pod_ids(release)
     terminal.run(command)
     assert pod_ids(release) == first, "unchanged code must not restart the pods"

@@ -121,7 +121,7 @@ def test_no_documented_command_reuses_the_values_of_a_helm_release() -> None:
 def test_every_documented_helm_command_for_raftq_applies_the_values_file_and_no_other_values() -> None:
     text = "\n".join(block.commands for block in command_blocks()).replace("\\\n", "")
     commands = re.findall(r"^helm (?:install|upgrade) [^|\n]*deploy/helm/raftq [^|\n]*", text, re.MULTILINE)
-    variants = {f"{APPLY} --create-namespace", f"{APPLY} --dry-run=server", APPLY.replace(" --wait", "")}
+    variants = {f"{APPLY} --create-namespace", APPLY.replace(" --wait", "")}
     assert {each.strip() for each in commands} == {APPLY, *variants}
 
 
