@@ -21,8 +21,7 @@ from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.output import as_text, format_seconds
 from raftq_k8s.cli.doctor import command as doctor
 from raftq_k8s.client import Client
-from raftq_k8s.status.direct_route import DirectRouteReport
-from raftq_k8s.status.port_report import PortReport
+from raftq_k8s.status.routing import DirectRouteReport, PortReport
 from raftq_k8s.status.verdict.condition import TRAFFIC_VALUES
 from raftq_k8s.status.verdict.traffic import REACHES_NO_LEADER, TrafficState, TrafficVerdict, judge_traffic
 from tests.support.api.staged_cluster import DIRECT, PODS, A, B, C, Stage, staged

@@ -10,7 +10,7 @@ client that opened one connection after another could otherwise keep the agent b
 
 from collections import Counter
 from collections.abc import Callable, Hashable
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from raftq_k8s.api.problems import RETRY_AFTER, Problem
 from raftq_k8s.api.rate_limit import BURST, RateLimit
@@ -19,8 +19,21 @@ from raftq_k8s.raft.types import Instant
 SETTING: Final = "client_connection_limit"
 REFUSED_CONNECTIONS: Final = 64
 """Maximum number of refused connections that may wait for their request. Beyond that, the oldest one is closed."""
+_MESH_PROXY: Final = frozenset({"127.0.0.6", "::6"})
+"""Source addresses of the connections that Istio's sidecar opens to the containers of its pod."""
 
 _C = TypeVar("_C", bound=Hashable)
+
+
+def client_address(peername: Any, sockname: Any) -> str | None:
+    """Return the IP address of a connection's client, or `None` if the connection comes from this agent's own pod.
+
+    Behind a service mesh, all clients connect through the proxy in this pod, so a limit for that address would apply to
+    all of them together. The arguments are the two addresses of the socket, or `None` if it is already closed.
+    """
+    if not peername or not sockname or peername[0] == sockname[0] or peername[0] in _MESH_PROXY:
+        return None
+    return str(peername[0])
 
 
 class ClientConnections(Generic[_C]):

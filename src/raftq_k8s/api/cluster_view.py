@@ -16,9 +16,8 @@ from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClien
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole, merge_failovers
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.raft.types import ClusterId, MemberId
-from raftq_k8s.status.direct_route import DirectRouteReport
 from raftq_k8s.status.document_size import DocumentSize
-from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.routing import DirectRouteReport, Outage
 from raftq_k8s.status.verdict.facts import MOVING_S, ClusterView, DurationReport, HealthReport, LabelReport, MemberView
 from raftq_k8s.status.verdict.problems import describe_replacement, find_cluster_conflict, find_routing_problems
 from raftq_k8s.util.certificate_expiry import CertificateExpiry

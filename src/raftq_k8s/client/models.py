@@ -6,10 +6,9 @@ import msgspec
 
 from raftq_k8s.client.errors import InvalidResponse
 from raftq_k8s.state.json_text import encode_value
-from raftq_k8s.status.direct_route import DirectRouteReport
 from raftq_k8s.status.document_size import DocumentSize
 from raftq_k8s.status.node import NodeStatus
-from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.routing import DirectRouteReport, Outage
 
 _T = TypeVar("_T")
 

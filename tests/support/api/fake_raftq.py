@@ -27,10 +27,9 @@ from raftq_k8s.state import commands
 from raftq_k8s.state.commands import Command
 from raftq_k8s.state.key_limit import find_new_long_key
 from raftq_k8s.state.machine import StateMachine
-from raftq_k8s.status.direct_route import DirectRouteReport
 from raftq_k8s.status.elections import ElectionStatus
 from raftq_k8s.status.leases import HolderEnd, LeaseList, LeaseStatus
-from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.routing import DirectRouteReport, Outage
 from raftq_k8s.status.services import ServiceList, ServiceStatus
 from raftq_k8s.util.certificate_expiry import CertificateExpiry
 

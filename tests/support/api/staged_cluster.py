@@ -13,8 +13,7 @@ from raftq_k8s.cli.doctor.installation.diagnosis import Diagnosis
 from raftq_k8s.cli.doctor.installation.lost_agent import LostAgent, describe_lost_agent
 from raftq_k8s.controllers.handover.transfer_target import PodHealth
 from raftq_k8s.node.status import Failover, MemberStatus, RaftRole
-from raftq_k8s.status.direct_route import DirectRouteReport
-from raftq_k8s.status.port_report import PortReport
+from raftq_k8s.status.routing import DirectRouteReport, PortReport
 from tests.support.api.fake_raftq import FakeRaftq, fake_operator
 from tests.support.cli.cluster_views import routed
 

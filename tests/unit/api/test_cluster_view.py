@@ -18,7 +18,7 @@ from raftq_k8s.api.cluster_view import Answer, Collector, StatusReport, summariz
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.status import Failover, MemberStatus, RaftRole
 from raftq_k8s.raft.types import Incarnation, MemberId, Term
-from raftq_k8s.status.direct_route import DirectRouteReport
+from raftq_k8s.status.routing import DirectRouteReport
 from raftq_k8s.status.verdict.facts import MOVING_S, ClusterView, HealthReport, LabelReport, MemberView
 from raftq_k8s.status.verdict.problems import DIRECT_ROUTE
 from raftq_k8s.status.verdict.traffic import TrafficState, judge_traffic

@@ -17,7 +17,7 @@ from raftq_k8s.client import AgentStatus, Failover
 from raftq_k8s.node.status import MemberStatus, RaftRole, TransferCause
 from raftq_k8s.status.change_reasons import CHANGE_REASONS
 from raftq_k8s.status.document_size import DocumentSize
-from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.routing import Outage
 from raftq_k8s.status.verdict.facts import HealthReport, LabelReport, RoutingProblem
 from raftq_k8s.status.verdict.traffic import TrafficState, judge_traffic
 from tests.support.cli.cluster_views import cluster

@@ -41,7 +41,7 @@ from raftq_k8s.node.serving_role import leads_for_sure, watch_serving_role
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.status.port_report import PortReport
+from raftq_k8s.status.routing import PortReport
 from raftq_k8s.util.control_loop import ControlLoop
 
 _POLL_S: Final = 1.0

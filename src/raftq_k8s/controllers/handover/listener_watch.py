@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Final
 
 from raftq_k8s.controllers.handover.listeners import FOLLOWER_INTERVAL_S, STARTUP_S, ListenerHistory, Listeners
-from raftq_k8s.status.port_report import PortReport
+from raftq_k8s.status.routing import PortReport
 from raftq_k8s.util.control_loop import ControlLoop
 from raftq_k8s.util.socket_table import SocketTable
 

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.routing import Outage
 
 MAX_PERIODS: Final = 50
 MIN_PERIOD_S: Final = 1.0

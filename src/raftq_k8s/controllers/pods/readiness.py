@@ -33,7 +33,7 @@ from raftq_k8s.kube.resources import PODS
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.routing import Outage
 
 _WATCH_DELAY_S: Final = 2.0
 """Seconds to wait for a watch event before assuming that it was lost. This delay also limits the rate of lists."""

@@ -54,7 +54,7 @@ from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, PromotedApplication, watch_serving_role
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.status.direct_route import DirectRouteReport
+from raftq_k8s.status.routing import DirectRouteReport
 
 log = logging.getLogger(__name__)
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from aiohttp import web
 
-from raftq_k8s.api.clients import client_address
+from raftq_k8s.api.client_connections import client_address
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.rate_limit import RateLimit
 from raftq_k8s.features.singletons.limits import LimitReached

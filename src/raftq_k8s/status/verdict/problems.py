@@ -4,8 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from raftq_k8s.raft.types import ClusterId, MemberId
-from raftq_k8s.status.direct_route import DirectRouteReport
-from raftq_k8s.status.port_report import PortReport
+from raftq_k8s.status.routing import DirectRouteReport, PortReport
 from raftq_k8s.status.stay_reason import StayReason
 from raftq_k8s.status.verdict.facts import ClusterView, HealthReport, Route, RoutingProblem
 

@@ -14,7 +14,7 @@ from enum import StrEnum
 
 import msgspec
 
-from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.routing import Outage
 from raftq_k8s.status.verdict.facts import ClusterView, Installation, Route
 from raftq_k8s.status.verdict.problems import (
     APPLICATION_UNHEALTHY,

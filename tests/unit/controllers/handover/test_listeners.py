@@ -20,7 +20,7 @@ from raftq_k8s.controllers.handover.listeners import (
 )
 from raftq_k8s.controllers.handover.peer_health import PeerHealth
 from raftq_k8s.controllers.handover.transfer_target import READY, Peer, PodHealth
-from raftq_k8s.status.port_report import PortReport
+from raftq_k8s.status.routing import PortReport
 from tests.support.waiting import until
 
 PORT = 8080

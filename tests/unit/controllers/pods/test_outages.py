@@ -3,7 +3,7 @@
 import pytest
 
 from raftq_k8s.controllers.pods.outages import OutageTimer
-from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.routing import Outage
 
 UP, DOWN, UNKNOWN = ("raftq-0",), (), None
 

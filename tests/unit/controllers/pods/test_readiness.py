@@ -12,7 +12,7 @@ from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import Pod
-from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.routing import Outage
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.waiting import until
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftq_k8s.status.direct_route import DirectRouteReport
+from raftq_k8s.status.routing import DirectRouteReport
 from tests.support.kube.routing_members import DIRECT
 
 SETTINGS = {"direct_route_ports": "web=8081/TCP", "bridge": "off"}

@@ -8,7 +8,7 @@ from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.doctor.installation.snapshot import ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
-from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.routing import Outage
 from raftq_k8s.status.verdict.facts import Installation, LabelReport
 from raftq_k8s.status.verdict.traffic import REACHES_NO_LEADER, TrafficState, judge_traffic
 from tests.support.cli.cluster_views import cluster, routed

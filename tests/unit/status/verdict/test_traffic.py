@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
 from raftq_k8s.node.status import MemberStatus, RaftRole
-from raftq_k8s.status.outage import Outage
+from raftq_k8s.status.routing import Outage
 from raftq_k8s.status.verdict.condition import Condition, find_condition, judge_scrape
 from raftq_k8s.status.verdict.facts import MOVING_S, HealthReport, LabelReport
 from raftq_k8s.status.verdict.traffic import NO_READY_LEADER, TrafficState, judge_traffic
