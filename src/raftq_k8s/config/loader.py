@@ -20,7 +20,7 @@ import tomllib
 from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
-from typing import Annotated, Any, Literal, NoReturn, get_args, get_origin
+from typing import Any, Literal, NoReturn, get_args, get_origin
 
 import msgspec
 
@@ -53,10 +53,7 @@ _SERVICE_LINK_URL = re.compile(r"(tcp|udp|sctp)://.*")
 
 
 class SettingInfo(msgspec.Struct, frozen=True):
-    """The name, description, default and type of one setting.
-
-    The setting's command-line option, environment variable and documentation are derived from these.
-    """
+    """One setting, from which its command-line option, environment variable and documentation are derived."""
 
     key: str
     description: str
@@ -105,11 +102,9 @@ class SettingInfo(msgspec.Struct, frozen=True):
 @cache
 def all_settings() -> Mapping[str, SettingInfo]:
     """Return the agent's settings by name, in the order of `SECTIONS`."""
-    fields = {field.name: field for field in msgspec.structs.fields(AgentConfig)}
     return {
-        key: SettingInfo(key, _description(fields[key].type), fields[key].default, fields[key].type)
-        for section in SECTIONS.values()
-        for key in section
+        field.name: SettingInfo(field.name, get_args(field.type)[-1], field.default, field.type)
+        for field in msgspec.structs.fields(AgentConfig)
     }
 
 
@@ -120,14 +115,11 @@ def load_config(arguments: Sequence[str], environment: Mapping[str, str]) -> Age
     """
     options = _parse_options(arguments)
     file = trim(options.pop("config", None) or environment.get(CONFIG, ""))
-    sources = [
-        _from_file(Path(file)) if file else {},
-        _from_environment(environment),
-        _converted({all_settings()[key].flag: (key, value) for key, value in options.items()}),
-    ]
     values = _from_pod(environment)
-    for source in sources:
-        values |= source
+    if file:
+        values |= _from_file(Path(file))
+    values |= _from_environment(environment)
+    values |= _converted({all_settings()[key].flag: (key, value) for key, value in options.items()})
     return AgentConfig(**values)
 
 
@@ -179,10 +171,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def _help_width() -> int:
-    """Return the width of the `--help` text in columns.
-
-    It is one less than the terminal's width, and is capped at `_HELP_WIDTH`.
-    """
+    """Return the width of the `--help` text in columns."""
     return min(_HELP_WIDTH, shutil.get_terminal_size((_HELP_WIDTH + 1, 0)).columns - 1)
 
 
@@ -192,12 +181,7 @@ class _OneLineParser(argparse.ArgumentParser):
 
 
 def _from_pod(environment: Mapping[str, str]) -> dict[str, Any]:
-    """Return default values for the settings `name` and `namespace`.
-
-    They come from the environment variables `POD_NAME` and `POD_NAMESPACE`.
-
-    If `POD_NAMESPACE` is not set, the namespace is read from the mounted service account.
-    """
+    """Return the defaults of the settings `name` and `namespace` that the pod provides."""
     values = {}
     if environment.get("POD_NAME"):
         values["name"] = environment["POD_NAME"]
@@ -269,8 +253,3 @@ def _parts(kind: Any) -> tuple[Any, ...]:
     """Flatten a type annotation into a tuple. The tuple holds the annotation and all nested types and metadata."""
     inner = () if get_origin(kind) is Literal else get_args(kind)
     return (kind, *(part for each in inner for part in _parts(each)))
-
-
-def _description(kind: Any) -> str:
-    assert get_origin(kind) is Annotated
-    return next(part.description for part in get_args(kind) if isinstance(part, msgspec.Meta) and part.description)
