@@ -15,6 +15,7 @@ configuration. The exceptions are a write that may already have taken effect, an
 """
 
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from enum import Enum, auto
 
 import msgspec
@@ -180,21 +181,19 @@ class LeaveServer(msgspec.Struct, frozen=True):
     """The error that ends the call, if there is one. The client still moves on first, for the sake of its next call."""
 
 
+@dataclass(eq=False)
 class RetryPolicy:
     """Decides what follows each attempt of one call. `RetryingTransport.call` carries the decisions out."""
 
-    def __init__(
-        self, budget: RetryBudget, path: str, servers: Sequence[str], *, only_leader: bool, waits_for_server: bool
-    ) -> None:
-        self._budget = budget
-        self._path = path
-        self._servers = servers
-        self._waits_for_server = waits_for_server
-        self.only_leader = only_leader
-        """Whether the next attempt goes to the leader's address, if that is known."""
-        self._redirects = 0
-        self._failures = 0
-        self._failed: dict[str, AttemptOutcome] = {}
+    budget: RetryBudget
+    path: str
+    servers: Sequence[str]
+    only_leader: bool
+    """Whether the next attempt goes to the leader's address, if that is known."""
+    waits_for_server: bool
+    _redirects: int = 0
+    _failures: int = 0
+    _failed: dict[str, AttemptOutcome] = field(default_factory=dict)
 
     def decide(
         self, server: str, outcome: AttemptOutcome, *, began: float, now: float
@@ -207,17 +206,17 @@ class RetryPolicy:
             case Succeeded():
                 return outcome
             case Rejected(error):
-                if self._budget.possibly_executed and error.problem.kind not in _DECIDED_BY_LOG:
+                if self.budget.possibly_executed and error.problem.kind not in _DECIDED_BY_LOG:
                     raise RequestOutcomeUnknown(f"{error}; an earlier attempt may have taken effect") from error
                 raise error
             case Redirected(target, path):
                 self._redirects += 1
                 # A follower redirects an upload until the leader has raised the cluster version for uploads.
-                self.only_leader = self.only_leader or self._path == http.UPLOAD_PATH
-                if self.only_leader and path == self._path and self._redirects < _MAX_REDIRECTS:
+                self.only_leader = self.only_leader or self.path == http.UPLOAD_PATH
+                if self.only_leader and path == self.path and self._redirects < _MAX_REDIRECTS:
                     return outcome
                 message = f"cannot complete the request: unexpected redirect from {server} to {target}"
-                unreachable = Unreachable(message, is_temporary=path == self._path)  # otherwise, no member sent it
+                unreachable = Unreachable(message, is_temporary=path == self.path)  # otherwise, no member sent it
                 return self._leave(server, NotExecuted(unreachable), now - began, now)
             case NotExecuted() | PossiblyExecuted():
                 return self._leave(server, outcome, now - began, now)
@@ -229,8 +228,8 @@ class RetryPolicy:
         """
         if failure.final_error is not None:
             raise failure.final_error
-        budget = self._budget
-        round_over = self._failures % len(self._servers) == 0
+        budget = self.budget
+        round_over = self._failures % len(self.servers) == 0
         delay_s = budget.backoff_s(failure.outcome, round_over=round_over, jitter=jitter, now=now)
         # Unless the next server has reported a leader, it may take as long as the last one to refuse the write.
         may_time_out = not probe_succeeded and now + delay_s + failure.took_s >= budget.deadline
@@ -242,28 +241,28 @@ class RetryPolicy:
         self._redirects = 0
         self._failures += 1
         self._failed[server] = outcome
-        self._budget.record_failure(outcome)
+        self.budget.record_failure(outcome)
         final_error = self._find_final_error()
         probe = self._choose_probe(outcome, took_s, now, may_retry=final_error is None)
         return LeaveServer(outcome, took_s, probe, final_error)
 
     def _find_final_error(self) -> ClientError | None:
         """Return the error that ends the call however much time is left, or `None` if it may be retried."""
-        if self._budget.possibly_executed:
-            return self._budget.last_error if self._budget.safety is RetrySafety.NOT_IDEMPOTENT else None
-        if untrusted := error_if_none_is_trusted(self._servers, self._failed):
+        if self.budget.possibly_executed:
+            return self.budget.last_error if self.budget.safety is RetrySafety.NOT_IDEMPOTENT else None
+        if untrusted := error_if_none_is_trusted(self.servers, self._failed):
             return untrusted
-        return None if self._waits_for_server else _error_if_none_is_reachable(self._servers, self._failed)
+        return None if self.waits_for_server else _error_if_none_is_reachable(self.servers, self._failed)
 
     def _choose_probe(self, outcome: AttemptOutcome, took_s: float, now: float, *, may_retry: bool) -> Probe | None:
-        remaining_s = self._budget.deadline - now
+        remaining_s = self.budget.deadline - now
         if remaining_s < _MIN_ATTEMPT_S:
             return None
-        timeout_s = remaining_s / len(self._servers)
+        timeout_s = remaining_s / len(self.servers)
         has_stalled = isinstance(outcome, PossiblyExecuted) and took_s >= _MIN_ATTEMPT_S
-        if has_stalled and self._budget.safety is not RetrySafety.READ_ONLY:
+        if has_stalled and self.budget.safety is not RetrySafety.READ_ONLY:
             # The cause may be a frozen leader, and the next address may be that leader's.
             return Probe(timeout_s, needs_leader=False)
-        if may_retry and self._budget.needs_quicker_server(took_s, now):
+        if may_retry and self.budget.needs_quicker_server(took_s, now):
             return Probe(timeout_s, needs_leader=True)
         return None
