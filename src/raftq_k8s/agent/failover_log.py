@@ -34,10 +34,7 @@ from raftq_k8s.util.control_loop import ControlLoop
 
 FILE = "failovers.json"
 MAX_BYTES = 64 << 10
-"""Maximum size of the failover history file, in bytes.
-
-The full history of 50 failovers is smaller, so a larger file is treated as invalid.
-"""
+"""The full history of 50 failovers is smaller, so a larger file is treated as invalid."""
 WRITE_DELAY_S = 5.0
 """Seconds between a change of leader and saving the failover history."""
 
@@ -88,10 +85,7 @@ class FailoverLog:
         return merge_failovers({self._node.status().member: (*self._earlier.failovers, *seen)})
 
     async def run(self) -> None:
-        """Load the failover history from its file, and save it again after each leader change.
-
-        This runs until the Raft node stops.
-        """
+        """Load the failover history, and save it after each leader change until the Raft node stops."""
         if self._earlier is None:
             self._earlier = self._written = await asyncio.to_thread(self._read)
         with contextlib.suppress(NotStarted):
@@ -102,10 +96,7 @@ class FailoverLog:
                 await asyncio.sleep(WRITE_DELAY_S)
 
     async def save(self) -> None:
-        """Save the failover history if it has changed. If the volume is full, do nothing.
-
-        Write errors are logged, not raised.
-        """
+        """Save the failover history if it has changed, unless the volume is full. Errors are logged, not raised."""
         record = self._node.bootstrap_record
         if self._earlier is None or record is None or self._node.status().volume_full:
             return
@@ -149,10 +140,7 @@ def _terms(remembered: Remembered | None) -> Sequence[object]:
 
 
 def _read_file(path: Path) -> bytes:
-    """Return the content of the failover history file.
-
-    Raise `OSError` if it cannot be read. Raise `ValueError` if it is too large or is not a regular file.
-    """
+    """Read the file. Raise `OSError`, or `ValueError` if it is too large or is not a regular file."""
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)  # opening a pipe does not block
     with os.fdopen(descriptor, "rb") as file:
         found = os.fstat(descriptor)

@@ -42,10 +42,6 @@ class LoopMonitor:
         self._not_logged = 0
         self.lag = Histogram(_BUCKETS_S)
         self.stalls = 0
-        """Number of event loop stalls detected so far.
-
-        A stall is counted when the monitor's timer is late by more than 25% of the minimum election timeout.
-        """
         self._stalled_at: float | None = None
 
     @property

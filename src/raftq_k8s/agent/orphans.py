@@ -23,7 +23,7 @@ async def reap_orphans() -> None:
     """
     ended: set[int] = set()
     while True:
-        earlier, ended = ended, _ended_children()
+        earlier, ended = ended, set(filter(_has_ended, children()))
         _reap(earlier & ended)
         await asyncio.sleep(_INTERVAL_S)
 
@@ -32,10 +32,6 @@ def _reap(children: set[int]) -> None:
     for child in children:
         with contextlib.suppress(ChildProcessError):
             os.waitpid(child, os.WNOHANG)
-
-
-def _ended_children() -> set[int]:
-    return {child for child in children() if _has_ended(child)}
 
 
 def _has_ended(process: int) -> bool:

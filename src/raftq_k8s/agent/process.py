@@ -74,15 +74,12 @@ class MemberLogFilter(logging.Filter):
     def __init__(self, member: str) -> None:
         super().__init__()
         self._member = member
-        self._leadership: Callable[[], LeadershipState] | None = None
-
-    def set_leadership_source(self, leadership: Callable[[], LeadershipState]) -> None:
-        self._leadership = leadership
+        self.leadership: Callable[[], LeadershipState] | None = None
 
     def filter(self, record: logging.LogRecord) -> bool:
         record.member = self._member
-        if self._leadership is not None:
-            leadership = self._leadership()
+        if self.leadership is not None:
+            leadership = self.leadership()
             record.term, record.role = leadership.term, leadership.role
         return True
 
@@ -169,33 +166,23 @@ class Restart:
     """
 
     def __init__(self) -> None:
-        self._requested = asyncio.Event()
-        self.work: RestartWork = no_work
-        """The function to call after the agent has been closed."""
+        self.requested = asyncio.Event()
+        self.work: RestartWork | None = None
 
-    def request(self, work: RestartWork) -> bool:
-        """Request a restart of the agent. `work` is called after the agent has closed, and before it starts again.
-
-        If a restart was already requested, ignore `work` and return `False`.
-        """
-        if self._requested.is_set():
+    def request(self, work: RestartWork | None = None) -> bool:
+        """Request the restart. If one was already requested, ignore `work` and return `False`."""
+        if self.requested.is_set():
             return False
         self.work = work
-        self._requested.set()
+        self.requested.set()
         return True
 
-    async def wait_requested(self) -> None:
-        await self._requested.wait()
 
-
-def no_work() -> None:
-    """Do nothing. Pass this to `Restart.request` if the restart does not need to modify the volume."""
-
-
-def run_work(work: RestartWork) -> None:
+def run_work(work: RestartWork | None) -> None:
     """Call `work` to modify the volume before a restart. Log any exception instead of raising it."""
     try:
-        work()
+        if work is not None:
+            work()
     except OperationRefused as error:
         log.error("the scheduled recovery was cancelled: %s", error)
     except Exception:  # the restart must happen even if the work fails

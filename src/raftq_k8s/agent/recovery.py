@@ -12,6 +12,7 @@ import os
 import platform
 import secrets
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -38,66 +39,49 @@ LEADERLESS_ELECTION_TIMEOUTS = 10
 log = logging.getLogger(__name__)
 
 
+@dataclass(eq=False)
 class LocalAgentOperations:
     """Carries out the HTTP requests to diagnose, drain or recover this agent.
 
     An operation that is not allowed raises `OperationRefused` and changes nothing.
     """
 
-    def __init__(
-        self,
-        node: Raftq,
-        data: Path,
-        member: MemberId,
-        maximum_election_timeout: Milliseconds,
-        *,
-        request_restart: Callable[[RestartWork], bool],
-        begin_shutdown: Callable[[str], object],
-        settings: Mapping[str, Any],
-        recent_log: RecentLog,
-    ) -> None:
-        """Set up the operations for the member whose volume is in the directory `data`.
-
-        `request_restart` schedules a restart of the agent. Its argument is a function to call while the volume is
-        closed. It returns `False` if a restart was already requested.
-        """
-        self._node = node
-        self._data = data
-        self._member = member
-        self._leaderless_ms = LEADERLESS_ELECTION_TIMEOUTS * maximum_election_timeout
-        self._request_restart = request_restart
-        self._begin_shutdown = begin_shutdown
-        self._settings = settings
-        self._recent_log = recent_log
-        self._objection: OperationRefused | None = None
+    node: Raftq
+    data: Path
+    member: MemberId
+    maximum_election_timeout: Milliseconds
+    request_restart: Callable[[RestartWork], bool]
+    """See `Restart.request`."""
+    begin_shutdown: Callable[[str], object]
+    settings: Mapping[str, Any]
+    recent_log: RecentLog
+    _objection: OperationRefused | None = None
 
     def diagnose(self) -> Diagnostics:
         system = os.uname()
         return Diagnostics(
             python=platform.python_version(),
             system=f"{system.sysname} {system.release} {system.machine}",
-            settings=self._settings,
-            log=self._recent_log.lines(),
+            settings=self.settings,
+            log=self.recent_log.lines(),
         )
 
-    async def drain(self) -> None:
-        self._begin_shutdown("drain requested")
+    def drain(self) -> None:
+        self.begin_shutdown("drain requested")
 
-    async def recover(self, old: ClusterId) -> ClusterId:
-        """Schedule a restart that creates a new cluster with this member as its only member.
+    def recover(self, old: ClusterId) -> ClusterId:
+        """Schedule a restart that makes this member, with its data, the only member of a new cluster. Return its ID.
 
-        Return the new cluster's ID.
-
-        The new cluster keeps this member's data. `old` must be the ID of the member's current cluster.
+        `old` must be the ID of the member's current cluster.
         """
-        status = self._node.status()
+        status = self.node.status()
         if status.cluster != old:
             raise OperationRefused(
                 f"cannot recover cluster {old}, because this member belongs to {_describe(status.cluster)}; nothing "
                 "was changed"
             )
         self._check_leaderless(status)
-        if status.fenced is None and status.waiting_for not in (None, self._node.document_differs):
+        if status.fenced is None and status.waiting_for not in (None, self.node.document_differs):
             raise OperationRefused(
                 "cannot recover, because this member cannot take part in elections yet; nothing was changed. The "
                 f"member's status is: {status.waiting_for}"
@@ -111,11 +95,11 @@ class LocalAgentOperations:
 
         def create_cluster() -> None:
             self._check_objection()
-            copy = copy_to_archive(self._data, f"{old}-before-recovery")
-            write_recovery_record(self._data, RecoveryRecord(new, recovered_from=old))  # ignored if the rest fails
-            created = offline_recovery.recover(SqliteVolume(self._data, self._member), old, new)
-            allow_any_join(self._data)
-            delete_fenced_volume_record(self._data)
+            copy = copy_to_archive(self.data, f"{old}-before-recovery")
+            write_recovery_record(self.data, RecoveryRecord(new, recovered_from=old))  # ignored if the rest fails
+            created = offline_recovery.recover(SqliteVolume(self.data, self.member), old, new)
+            allow_any_join(self.data)
+            delete_fenced_volume_record(self.data)
             log.warning(
                 "recovery complete: this agent is the only member of the new cluster %s, in Raft term %d; a copy of "
                 "the old volume is in %s",
@@ -125,12 +109,9 @@ class LocalAgentOperations:
         self._restart(create_cluster)
         return new
 
-    async def join(self, new: ClusterId) -> None:
+    def join(self, new: ClusterId) -> None:
         """Schedule a restart that archives this member's volume. The member then joins cluster `new` with no data."""
-        self.join_cluster(new)
-
-    def join_cluster(self, new: ClusterId) -> None:
-        status = self._node.status()
+        status = self.node.status()
         if status.cluster == new:
             raise OperationRefused(
                 f"cannot join cluster {new}, because this member already belongs to it; nothing was changed"
@@ -139,9 +120,9 @@ class LocalAgentOperations:
 
         def empty_volume() -> None:
             self._check_objection()
-            restrict_join(self._data, new)  # this comes first, because an empty volume joins any cluster that it finds
+            restrict_join(self.data, new)  # this comes first, because an empty volume joins any cluster that it finds
             kind = "rolled-back" if status.fenced in OTHER_HISTORY else "left"  # `archive_watch.py` reports the former
-            folder = archive_volume(self._data, f"{status.cluster or 'no-cluster'}-{kind}")
+            folder = archive_volume(self.data, f"{status.cluster or 'no-cluster'}-{kind}")
             log.warning("joining cluster %s with an empty volume; the old volume was archived in %s", new, folder)
 
         self._restart(empty_volume)
@@ -156,19 +137,17 @@ class LocalAgentOperations:
             new,
         )
         try:
-            self.join_cluster(new)
+            self.join(new)
         except OperationRefused as error:
             log.warning("not joining the recovered cluster yet: %s", error)
 
     def check_still_leaderless(self) -> None:
-        """Check again that the cluster has no leader. If it has or recently had one, cancel any scheduled recovery.
-
-        A scheduled join of a recovered cluster is cancelled too.
+        """Cancel a scheduled recovery or join if the cluster has a leader by now, or recently had one.
 
         Call this just before the Raft node stops.
         """
         try:
-            self._check_leaderless(self._node.status())
+            self._check_leaderless(self.node.status())
         except OperationRefused as error:
             self._objection = error
 
@@ -177,7 +156,7 @@ class LocalAgentOperations:
             raise self._objection
 
     def _restart(self, work: RestartWork) -> None:
-        if not self._request_restart(work):
+        if not self.request_restart(work):
             raise OperationRefused(
                 "cannot start a recovery, because this agent is already restarting; try again in a moment"
             )
@@ -188,8 +167,9 @@ class LocalAgentOperations:
                 "cannot recover, because this member has a quorum, and is copying its log to the next leader; nothing "
                 "was changed"
             )
+        required_ms = LEADERLESS_ELECTION_TIMEOUTS * self.maximum_election_timeout
         leaderless_ms = 0.0 if status.leader is not None else status.leaderless_ms
-        if status.cluster is not None and leaderless_ms < self._leaderless_ms:
+        if status.cluster is not None and leaderless_ms < required_ms:
             found = (
                 f"cannot recover, because the cluster still has a leader ({status.leader})"
                 if status.leader is not None
@@ -198,7 +178,7 @@ class LocalAgentOperations:
             )
             raise OperationRefused(
                 f"{found}; recovery is only for a permanently lost quorum, and is allowed after "
-                f"{self._leaderless_ms / 1000:g} s without a leader; nothing was changed"
+                f"{required_ms / 1000:g} s without a leader; nothing was changed"
             )
 
 

@@ -28,6 +28,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass
 from typing import Protocol
 
 import msgspec
@@ -48,13 +49,7 @@ log = logging.getLogger(__name__)
 TRANSFER_ELECTION_TIMEOUTS = 4
 """Timeout for the leadership transfer during a shutdown, as a multiple of the maximum election timeout."""
 QUORUM_WAIT_S, ROUTE_WAIT_S, ENDPOINT_SETTLE_S = 10.0, 5.0, 3.0
-"""Default durations of three shutdown steps on Kubernetes, in seconds.
-
-The steps are waiting for a missing voter, waiting for the Services to route to the new leader, and forwarding the last
-requests.
-
-If the agent does not use the Kubernetes API, all three default to 0.
-"""
+"""Defaults of `quorum`, `route` and `settle` in `ShutdownTimeouts`. Without the Kubernetes API, they are 0."""
 
 _POLL_S = 0.1
 _TRANSFER_POLL_S = 0.02
@@ -77,26 +72,18 @@ class StoppingApplication(Application, Protocol):
         """Wait until a promotion that outlasted `shut_down` has been undone, within the time limit of that call."""
 
 
+@dataclass(eq=False)
 class Shutdown:
-    def __init__(
-        self,
-        node: Raftq,
-        timeouts: ShutdownTimeouts,
-        *,
-        redirect_clients: Callable[[], None],
-        handover: HandoverController,
-        application: StoppingApplication | None,
-        operator: Operator | None,
-        sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
-    ) -> None:
-        self._node = node
-        self._timeouts = timeouts
-        self._redirect_clients = redirect_clients
-        self._handover = handover
-        self._application = application
-        self._operator = operator
-        self._sleep = sleep
-        self._quorum_wait_left_s = timeouts.quorum
+    node: Raftq
+    timeouts: ShutdownTimeouts
+    redirect_clients: Callable[[], None]
+    handover: HandoverController
+    application: StoppingApplication | None
+    operator: Operator | None
+    sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
+
+    def __post_init__(self) -> None:
+        self._quorum_wait_left_s = self.timeouts.quorum
         self._task: asyncio.Task[None] | None = None
 
     def begin(self, reason: str) -> "asyncio.Task[None]":
@@ -115,8 +102,8 @@ class Shutdown:
 
         Each wait gets only the time that `run` has left of its limit.
         """
-        if self._application is not None:
-            await self._application.wait_promotion_undone()
+        if self.application is not None:
+            await self.application.wait_promotion_undone()
         if self._quorum_wait_left_s > 0:
             await self._wait_for_quorum_of_others(must_delay_exit)
 
@@ -127,31 +114,31 @@ class Shutdown:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run_steps(self) -> None:
-        self._redirect_clients()
-        first = self._node.status()
-        self._handover.drain()
+        self.redirect_clients()
+        first = self.node.status()
+        self.handover.drain()
         await self._wait_for_quorum_of_others(is_needed_for_quorum)
-        if self._application is not None:
+        if self.application is not None:
             try:
-                await self._application.shut_down()
+                await self.application.shut_down()
             except Exception:  # leadership must be transferred even if a hook fails
                 log.exception("unexpected error while stopping the application; continuing to shut down")
         successor = await self._wait_for_successor(has_led=first.leader == first.member)
-        if self._operator is not None:
+        if self.operator is not None:
             try:
-                await self._operator.release_routes()
+                await self.operator.release_routes()
             except Exception:  # the next leader will remove the label, and this member must still forward requests
                 log.exception(
                     "unexpected error while removing this pod's leader label or its address in the direct route; "
                     "continuing to shut down"
                 )
             if successor is not None:
-                await self._wait_for_routes(self._operator, successor)
-        await self._sleep(self._timeouts.settle)
+                await self._wait_for_routes(self.operator, successor)
+        await self.sleep(self.timeouts.settle)
 
     async def _wait_for_quorum_of_others(self, rule: Callable[[NodeStatus, Collection[MemberId]], bool]) -> None:
         def must_wait() -> bool:
-            status = self._node.status()
+            status = self.node.status()
             return rule(status, self._terminating(status.voters))
 
         if not must_wait():
@@ -166,15 +153,15 @@ class Shutdown:
             log.warning("continuing to shut down, although the cluster may have no quorum without this member")
         deadline = time.monotonic() + self._quorum_wait_left_s
         while must_wait() and (left_s := deadline - time.monotonic()) > 0:
-            await self._sleep(min(_POLL_S, left_s))
+            await self.sleep(min(_POLL_S, left_s))
         self._quorum_wait_left_s = max(0.0, deadline - time.monotonic())
 
     def _terminating(self, voters: Collection[MemberId]) -> set[MemberId]:
         """Return the voters whose pods were last seen terminating, or are gone. If no pod is known, return none."""
-        if self._operator is None:
+        if self.operator is None:
             return set()
         # `PodReadiness.health` would not do, because an uninstall revokes the agent's access to the Kubernetes API.
-        pods = {voter: self._operator.readiness.pod(voter) for voter in voters}
+        pods = {voter: self.operator.readiness.pod(voter) for voter in voters}
         if not any(pods.values()):
             return set()
         return {voter for voter, pod in pods.items() if pod is None or pod.health.terminating}
@@ -185,25 +172,25 @@ class Shutdown:
         Return `None` if this member has not led during the shutdown, or if no other voter took over in time.
         """
         with contextlib.suppress(NotStarted):
-            self._node.set_eligible(False)
+            self.node.set_eligible(False)
         try:
-            async with asyncio.timeout(self._timeouts.transfer):
-                while self._handover.is_transferring or _can_hand_over(self._node.status()):
+            async with asyncio.timeout(self.timeouts.transfer):
+                while self.handover.is_transferring or _can_hand_over(self.node.status()):
                     has_led = True
-                    await self._sleep(_TRANSFER_POLL_S)
+                    await self.sleep(_TRANSFER_POLL_S)
         except TimeoutError:
             log.warning(
                 "the leadership transfer timed out; continuing to shut down, after which the other members may have to "
                 "elect a leader"
             )
-        status = self._node.status()
+        status = self.node.status()
         return status.leader if has_led and status.leader != status.member else None
 
     async def _wait_for_routes(self, operator: Operator, successor: MemberId) -> None:
         try:
-            async with asyncio.timeout(self._timeouts.route):
+            async with asyncio.timeout(self.timeouts.route):
                 while not await operator.routes.route_only_to(successor):
-                    await self._sleep(_POLL_S)
+                    await self.sleep(_POLL_S)
         except TimeoutError:
             log.warning(
                 "timed out waiting for the Kubernetes Services to route to the new leader %s; continuing to shut down",

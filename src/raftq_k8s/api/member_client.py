@@ -16,8 +16,7 @@ of the following are true:
 
 import asyncio
 import ssl
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Final, NamedTuple, Protocol, Self, TypeVar
 
@@ -109,24 +108,18 @@ class MemberClient:
     async def __aexit__(self, *_: object) -> None:
         await self._http.close()
 
-    @asynccontextmanager
-    async def get(
-        self, address: str, path: str, credentials: Credentials | None = None
-    ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Request `path` from the member at `address` (`host:port`). Raise one of `REQUEST_ERRORS` on failure."""
-        async with await self._send(URL(f"http://{address}{path}"), credentials) as response:
-            yield response
-
     async def get_json(self, address: str, path: str, shape: type[_T], credentials: Credentials | None = None) -> _T:
         """Request `path` as `get` does, and decode the JSON body of the response as `shape`."""
-        async with self.get(address, path, credentials) as response:
+        async with await self.get(address, path, credentials) as response:
             if response.status != HTTPStatus.OK:
                 raise UnexpectedStatus(response.status)
             if response.content_length is None or response.content_length > MAX_ANSWER_BYTES:
                 raise ValueError("the member's response is too large or has no Content-Length")
             return msgspec.json.decode(await response.read(), type=shape)
 
-    async def _send(self, url: URL, credentials: Credentials | None) -> aiohttp.ClientResponse:
+    async def get(self, address: str, path: str, credentials: Credentials | None = None) -> aiohttp.ClientResponse:
+        """Request `path` from the member at `address` (`host:port`). Raise one of `REQUEST_ERRORS` on failure."""
+        url = URL(f"http://{address}{path}")
         name = url.raw_host or ""
         reached = None if self._peers is None else self._peers.reached_at(name)
         if reached is not None and reached != name:
@@ -189,7 +182,7 @@ async def ask_peer(
         async with (
             asyncio.timeout(timeout_s),
             MemberClient(tls, peers) as members,
-            members.get(address, f"/is-application-healthy{query}") as response,
+            await members.get(address, f"/is-application-healthy{query}") as response,
         ):
             if response.status not in (HTTPStatus.OK, HTTPStatus.SERVICE_UNAVAILABLE):
                 return None

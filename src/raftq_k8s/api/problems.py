@@ -211,21 +211,16 @@ def from_document_rejection(
             return Problem(413, "patch-too-expensive", "Patch too expensive", detail, members={"revision": revision})
         case commands.RevisionMismatch(revision, found, condition):
             members = {"revision": revision, "found": found, "condition": condition}
-            return precondition_failed(_describe_found(_key_of_condition(command, condition), found), members)
+            key = command.conditions[condition].key if isinstance(command, commands.Transaction) else None
+            return precondition_failed(_describe_found(key, found), members)
+
+
+def bad_condition(detail: str) -> Problem:
+    return Problem(400, "bad-condition", "Invalid condition", detail)
 
 
 def precondition_failed(detail: str, members: Mapping[str, object] | None = None) -> Problem:
     return Problem(412, "precondition-failed", "Precondition failed", f"{detail}; nothing changed", members=members)
-
-
-def _key_of_condition(command: commands.DocumentCommand | commands.UploadCommand, condition: int) -> str | None:
-    match command:
-        case commands.Transaction(conditions):
-            return conditions[condition].key
-        case commands.PutKeyIf(key):
-            return key
-        case _:
-            return None
 
 
 def _describe_found(key: str | None, found: int) -> str:

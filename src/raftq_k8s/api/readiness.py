@@ -31,8 +31,7 @@ from raftq_k8s.util.control_loop import ControlLoop
 READY_WITHOUT_LEADER_MS: Milliseconds = 60_000.0
 _LOADING = "this member is still loading its document"
 _REPORT_AFTER_MS: Milliseconds = 10_000.0
-"""Milliseconds that this member waits for a leader before it logs a warning. The warning lists the unreachable voters.
-"""
+"""Milliseconds that this member waits for a leader before it logs a warning."""
 _CHECK_INTERVAL_S = 5.0
 _LISTS = 3
 """Number of recent pod lists that the readiness check remembers. If any of these lists has a Ready pod with the leader
@@ -85,13 +84,7 @@ class Readiness:
             await asyncio.sleep(_CHECK_INTERVAL_S)
 
     async def check(self) -> None:
-        """Log a missing leader, and any peers that belong to another cluster. If readiness depends on it, also ask
-        Kubernetes whether another pod has the leader label.
-
-        Peers that belong to another cluster are always logged. After 10 seconds without a leader, the unreachable
-        voters are logged too. After 45 seconds, a member that has not caught up also lists the pods with the leader
-        label.
-        """
+        """Log a missing leader and peers of another cluster. If readiness depends on it, list the labelled pods."""
         status = self._raftq.status()
         self._report_other_clusters(status)
         if status.cluster is None or status.leaderless_ms < _REPORT_AFTER_MS:

@@ -35,6 +35,10 @@ def response(
     return {status: described | {"headers": named} if named else described}
 
 
+def redirect(description: str, location: str) -> dict[int, Json]:
+    return {307: {"description": description, "headers": {"Location": {"description": location, "schema": TEXT}}}}
+
+
 def properties(**members: tuple[Json, str]) -> Json:
     """Describe an object that has no struct. Each argument is an optional field, with its schema and description."""
     described = {name: schema | {"description": meaning} for name, (schema, meaning) in members.items()}
@@ -89,12 +93,7 @@ IDEMPOTENCY_KEY = parameter(
     "session ID and sequence number as SESSION/SEQUENCE; a write that is retried with the same value takes effect "
     "only once",
 )
-REDIRECTED: dict[int, Json] = {
-    307: {
-        "description": "repeat the request at the leader",
-        "headers": {"Location": {"description": "URL of the same request at the leader", "schema": TEXT}},
-    }
-}
+REDIRECTED = redirect("repeat the request at the leader", "URL of the same request at the leader")
 SEQUENCE_REUSED = "this Idempotency-Key was already used for a different write"
 WRITE_PROBLEMS = {
     409: "the write conflicts with the current state, for example because its session has expired or the document is "

@@ -220,14 +220,14 @@ class FakeOperations:
     def diagnose(self) -> Diagnostics:
         return Diagnostics("3.11", "Linux", {"profile": "steady"}, ("raftq-0 leads",))
 
-    async def drain(self) -> None:
+    def drain(self) -> None:
         self._call("drain")
 
-    async def recover(self, old: ClusterId) -> ClusterId:
+    def recover(self, old: ClusterId) -> ClusterId:
         self._call(("recover", old))
         return ClusterId("raftq-91ab")
 
-    async def join(self, new: ClusterId) -> None:
+    def join(self, new: ClusterId) -> None:
         self._call(("join", new))
 
     def _call(self, call: object) -> None:

@@ -98,7 +98,7 @@ def root_as_before():
 def test_json_format(capsys):
     log_filter = configure_logging("raftq-0", "json", "info")
     logging.getLogger("a.part").info("begins")
-    log_filter.set_leadership_source(lambda: LeadershipState("leader", 3, "raftq-0", True))
+    log_filter.leadership = lambda: LeadershipState("leader", 3, "raftq-0", True)
     logging.getLogger("a.part").warning("a line\nand another")
     before, after = map(json.loads, capsys.readouterr().err.splitlines())
     assert before["member"] == "raftq-0"
@@ -108,9 +108,7 @@ def test_json_format(capsys):
 
 
 def test_text_format(capsys):
-    configure_logging("raftq-0", "plain", "info").set_leadership_source(
-        lambda: LeadershipState("follower", 3, None, False)
-    )
+    configure_logging("raftq-0", "plain", "info").leadership = lambda: LeadershipState("follower", 3, None, False)
     logging.getLogger("a.part").info("no leader")
     assert capsys.readouterr().err.endswith(" INFO    raftq-0 term 3 follower · no leader\n")
 

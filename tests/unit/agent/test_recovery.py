@@ -1,6 +1,6 @@
 """Recovery from a lost quorum: when it is rejected, and what is done to the volume."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import cast
@@ -83,83 +83,81 @@ class Member:
         pytest.param(replace(LEADERLESS, passes_on_log=True), id="passes on its log"),
     ],
 )
-async def test_recovery_is_rejected_while_there_may_be_a_quorum(
-    status: NodeStatus, snapshot: Callable[..., None]
-) -> None:
+def test_recovery_is_rejected_while_there_may_be_a_quorum(status: NodeStatus, snapshot: Callable[..., None]) -> None:
     member = Member(status)
     with pytest.raises(OperationRefused) as refusal:
-        await member.operations.recover(HERE)
+        member.operations.recover(HERE)
     snapshot(str(refusal.value))
     assert member.work == []
 
 
 @pytest.mark.parametrize("status", [replace(LEADERLESS, cluster=NEW), LED], ids=["joined", "led"])
-async def test_join_is_rejected_while_the_own_cluster_may_have_a_leader(
+def test_join_is_rejected_while_the_own_cluster_may_have_a_leader(
     status: NodeStatus, snapshot: Callable[..., None]
 ) -> None:
     member = Member(status)
     with pytest.raises(OperationRefused) as refusal:
-        await member.operations.join(NEW)
+        member.operations.join(NEW)
     snapshot(str(refusal.value))
     assert member.work == []
 
 
-async def test_member_whose_document_differs_can_be_recovered():
+def test_member_whose_document_differs_can_be_recovered():
     member = Member(replace(LEADERLESS, waiting_for="its document differs"))
     member.document_differs = "its document differs"
 
-    await member.operations.recover(HERE)
+    member.operations.recover(HERE)
 
     assert len(member.work) == 1
 
 
-async def test_each_recovery_creates_another_cluster_id() -> None:
-    clusters = {await Member(LEADERLESS).operations.recover(HERE) for _ in range(3)}
+def test_each_recovery_creates_another_cluster_id() -> None:
+    clusters = {Member(LEADERLESS).operations.recover(HERE) for _ in range(3)}
     assert len(clusters) == 3
     assert HERE not in clusters
 
 
-async def test_recovery_deletes_the_fencing_record(tmp_path: Path) -> None:
+def test_recovery_deletes_the_fencing_record(tmp_path: Path) -> None:
     with closing(SqliteVolume(tmp_path, ME)) as volume:
         incarnation = volume.open().incarnation
         volume.write(Write(bootstrap_record=BootstrapRecord(HERE, (Voter(ME, incarnation),), Term(1)))).result()
     write_fenced_volume(tmp_path, FencedVolume("rolled-back", HERE, incarnation, ()))
     member = Member(replace(LEADERLESS, fenced="rolled-back", waiting_for="it has stopped"), tmp_path)
-    await member.operations.recover(HERE)
+    member.operations.recover(HERE)
     member.work[0]()
     assert not (tmp_path / "raftq.fenced").exists()
 
 
 @pytest.mark.parametrize(("fenced", "name"), [(None, "7f3c-left"), ("rolled-back", "7f3c-rolled-back")])
-async def test_archive_of_a_joining_member_is_named_rolled_back_if_its_volume_is(tmp_path: Path, fenced, name) -> None:
+def test_archive_of_a_joining_member_is_named_rolled_back_if_its_volume_is(tmp_path: Path, fenced, name) -> None:
     member = Member(replace(LEADERLESS, fenced=fenced), tmp_path)
-    await member.operations.join(NEW)
+    member.operations.join(NEW)
     member.work[0]()
     assert [each.name for each in files(tmp_path / "archive")] == [name]
 
 
-async def test_blank_node_can_be_told_at_once_which_cluster_to_join() -> None:
+def test_blank_node_can_be_told_at_once_which_cluster_to_join() -> None:
     member = Member(replace(LEADERLESS, cluster=None, leaderless_ms=0.0))
-    await member.operations.join(NEW)
+    member.operations.join(NEW)
     assert len(member.work) == 1
 
 
-async def test_second_restart_is_rejected(snapshot: Callable[..., None]) -> None:
+def test_second_restart_is_rejected(snapshot: Callable[..., None]) -> None:
     member = Member(LEADERLESS)
-    await member.operations.recover(HERE)
+    member.operations.recover(HERE)
     with pytest.raises(OperationRefused) as refusal:
-        await member.operations.join(NEW)
+        member.operations.join(NEW)
     snapshot(str(refusal.value))
 
 
 @pytest.mark.parametrize(
     "request_change", [lambda operations: operations.recover(HERE), lambda operations: operations.join(NEW)]
 )
-async def test_new_leader_before_the_node_stops_prevents_the_change(
-    request_change: Callable[[LocalAgentOperations], Awaitable[object]], tmp_path: Path
+def test_new_leader_before_the_node_stops_prevents_the_change(
+    request_change: Callable[[LocalAgentOperations], object], tmp_path: Path
 ) -> None:
     member = Member(LEADERLESS, tmp_path)
-    await request_change(member.operations)
+    request_change(member.operations)
     member.become(LED)
     member.operations.check_still_leaderless()
     with pytest.raises(OperationRefused, match="raftq-1"):
@@ -167,15 +165,13 @@ async def test_new_leader_before_the_node_stops_prevents_the_change(
     assert files(tmp_path) == []
 
 
-async def test_crash_while_archiving_keeps_the_join_restriction(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_crash_while_archiving_keeps_the_join_restriction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def crash(*_: object) -> Path:
         raise OSError("crashed")
 
     monkeypatch.setattr(recovery, "archive_volume", crash)
     member = Member(LEADERLESS, tmp_path)
-    await member.operations.join(NEW)
+    member.operations.join(NEW)
     with pytest.raises(OSError, match="crashed"):
         member.work[0]()
     assert read_join_restriction(tmp_path) == NEW

@@ -79,7 +79,7 @@ async def test_request_succeeds_during_a_rollout_and_uses_tls_if_both_agents_hav
     async with (
         agent(tls_at(peer, certificate)) as (_, address),
         MemberClient(tls_at(own, certificate), None) as client,
-        client.get(address, "/v1/status") as response,
+        await client.get(address, "/v1/status") as response,
     ):
         assert (response.status, response.url.scheme) == (200, "http" if "off" in (own, peer) else "https")
 

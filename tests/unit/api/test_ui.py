@@ -11,6 +11,7 @@ from aiohttp import ClientSession
 import raftq_k8s
 from raftq_k8s.api import ui
 from raftq_k8s.api.auth import Authorizer
+from raftq_k8s.api.cluster_view import Collector
 from raftq_k8s.api.member_client import Credentials
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.node.status import RaftRole
@@ -131,13 +132,13 @@ async def test_no_member_is_asked_after_the_last_page_was_closed(
     api: HttpApi, http: ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     closed = asyncio.Event()
-    close = ui.Collector.__aexit__
+    close = Collector.__aexit__
 
-    async def noticed(self: ui.Collector, *error: object) -> None:
+    async def noticed(self: Collector, *error: object) -> None:
         await close(self, *error)
         closed.set()
 
-    monkeypatch.setattr(ui.Collector, "__aexit__", noticed)
+    monkeypatch.setattr(Collector, "__aexit__", noticed)
     monkeypatch.setattr(ui, "LINGER_S", 0.2)
     async with http.get("/ui/events") as response:
         await next_view(response)
@@ -158,12 +159,12 @@ async def test_too_many_streams_are_refused(raftq: FakeRaftq) -> None:
 async def test_members_are_asked_with_the_token_of_each_page_while_it_is_valid(
     raftq: FakeRaftq, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    collect = ui.Collector.collect
+    collect = Collector.collect
 
-    async def name_the_token(self: ui.Collector, wait_s: float, credentials: Credentials) -> ClusterView:
+    async def name_the_token(self: Collector, wait_s: float, credentials: Credentials) -> ClusterView:
         return msgspec.structs.replace(await collect(self, wait_s, credentials), paused=credentials.authorization)
 
-    monkeypatch.setattr(ui.Collector, "collect", name_the_token)
+    monkeypatch.setattr(Collector, "collect", name_the_token)
     (tmp_path / "token").write_text("new\nold")
     api = HttpApi(raftq, "127.0.0.1", 0, auth=Authorizer("127.0.0.1", tmp_path / "token", protect_reads=True))
     await api.start()
