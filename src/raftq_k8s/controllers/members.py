@@ -21,14 +21,12 @@ import msgspec
 
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.pod_model import pod_ordinal
-from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeBusy, KubeError, KubeNotFound
 from raftq_k8s.kube.objects import StatefulSet
 from raftq_k8s.kube.resources import POD_METADATA, STATEFUL_SETS
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.node.events.bus import RaftEvent
-from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
 
 log = logging.getLogger(__name__)
@@ -65,32 +63,18 @@ def is_scaled_away(member: MemberId, statefulset: StatefulSet | None) -> bool:
 
 
 def setup(context: Context) -> None:
-    settings = context.settings
-    controller = MemberController(
-        context.client, context.node, settings.member, settings.pods.statefulset, may_lead=settings.may_lead
-    )
-    context.manager.add("members", controller)
+    context.manager.add("members", MemberController(context))
 
 
 class MemberController(Reconciler):
-    def __init__(
-        self,
-        client: KubeClient,
-        node: Raftq,
-        member: MemberId,
-        statefulset: str,
-        timings: MemberTimings = MemberTimings(),  # noqa: B008 (it is frozen)
-        *,
-        may_lead: bool = True,
-    ) -> None:
-        """Create the member controller. `may_lead` is false if the agent's settings forbid it to become the leader."""
+    def __init__(self, context: Context, timings: MemberTimings = MemberTimings()) -> None:  # noqa: B008 (it is frozen)
         super().__init__(log, RetryDelays.between(timings.check, timings.check))
-        self._client = client
-        self._node = node
-        self._member = member
-        self._statefulset = statefulset
+        self._client = context.client
+        self._node = context.node
+        self._member = context.settings.member
+        self._statefulset = context.settings.pods.statefulset
         self._timings = timings
-        self._may_lead = may_lead
+        self._may_lead = context.settings.may_lead
 
     async def reconcile(self) -> Result:
         """If this member leads, remove the members whose pods a scale-down has deleted."""

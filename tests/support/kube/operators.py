@@ -1,6 +1,8 @@
 """An `Operator` with all its real controllers, on a fake Kubernetes API and a fake Raft node."""
 
 import contextlib
+import dataclasses
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock, create_autospec
 
 from raftq_k8s.agent.operator_setup import operator_settings
@@ -10,6 +12,7 @@ from raftq_k8s.config.settings import AgentConfig
 from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.handover.transfer import Transfers
+from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.features.context import FeatureContext
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
@@ -46,6 +49,14 @@ async def context_for(api, data, *, application=None, **settings):
         )
     finally:
         await client.close()
+
+
+def context_of_fakes(client, node, controllers, settings, **parts):
+    """Return a `Context` with only what one controller needs. `controllers` maps the classes of others to fakes."""
+    manager = SimpleNamespace(get=controllers.__getitem__, find=controllers.get, metrics=Manager().metrics)
+    settings = SimpleNamespace(pods=PodSet("raftq", "app=raftq"), **settings)
+    unused = dict.fromkeys(each.name for each in dataclasses.fields(Context))
+    return Context(**unused | parts | {"client": client, "node": node, "manager": manager, "settings": settings})
 
 
 def feature_context(context, resolved):

@@ -11,6 +11,7 @@ from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.objects import ObjectMeta, PodOrdinals, StatefulSet, StatefulSetSpec
 from raftq_k8s.node.status import UNSTARTED, MemberStatus
 from tests.support.kube.logged import logged
+from tests.support.kube.operators import context_of_fakes
 
 FAST = MemberTimings(check=0.02, retry=0.01, complete=0.5)
 PATIENT = msgspec.structs.replace(FAST, complete=60.0)
@@ -59,9 +60,9 @@ def node():
 
 
 @contextlib.asynccontextmanager
-async def controller_of(api, node, member="raftq-0", timings=FAST, **options):
+async def controller_of(api, node, member="raftq-0", timings=FAST, may_lead=True):
     client = KubeClient(KubeClientConfig(api.url, "test"), first_limit_s=1)
-    yield MemberController(client, node, member, "raftq", timings, **options)
+    yield MemberController(context_of_fakes(client, node, {}, {"member": member, "may_lead": may_lead}), timings)
     await client.close()
 
 

@@ -35,7 +35,6 @@ from raftq_k8s.controllers.bootstrap.record import (
     InformNode,
     JoinRecovered,
     RecordWrite,
-    RecoveryRecord,
     ReportProblem,
     decide_bootstrap,
     decide_upkeep,
@@ -44,21 +43,17 @@ from raftq_k8s.controllers.bootstrap.record import (
     possible_holders,
     record_patch,
 )
-from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.pod_model import LEADER, PodSet
+from raftq_k8s.controllers.pod_model import LEADER
 from raftq_k8s.controllers.pods.readiness import PodReadiness
-from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeRejected
 from raftq_k8s.kube.events import create_event
 from raftq_k8s.kube.objects import ConfigMap, ObjectReference
 from raftq_k8s.kube.resources import CONFIG_MAPS, POD_METADATA, STATEFUL_SETS
-from raftq_k8s.kube.runtime import ReconcileMetrics
-from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure
 from raftq_k8s.raft.bootstrap import RecordLookup, RecordUnavailable
 from raftq_k8s.raft.membership import BootstrapRecord
-from raftq_k8s.raft.types import NO_TERM, ClusterId, MemberId, Milliseconds, Term
+from raftq_k8s.raft.types import NO_TERM, MemberId, Term
 from raftq_k8s.util import log_markers
 from raftq_k8s.util.control_loop import ControlLoop, loop_time
 
@@ -95,57 +90,21 @@ class BootstrapTimings(msgspec.Struct, frozen=True):
 
 
 def setup(context: Context) -> None:
-    settings = context.settings
-    pods = context.manager.get(PodReadiness)
-    controller = BootstrapController(
-        context.client,
-        context.node,
-        settings.pods,
-        context.join_recovered,
-        context.replacement,
-        has_leader_label=lambda name: (pod := pods.pod(name)) is not None and pod.metadata.role == LEADER,
-        leaderless_ms=settings.leaderless_ms,
-        metrics=context.manager.metrics["bootstrap"],
-        recovered=settings.recovered,
-        new_cluster_if_empty=settings.new_cluster_if_empty,
-    )
-    context.manager.add("bootstrap", controller)
+    context.manager.add("bootstrap", BootstrapController(context))
 
 
 class BootstrapController:
-    def __init__(
-        self,
-        client: KubeClient,
-        node: Raftq,
-        pods: PodSet,
-        join: Callable[[ClusterId], None],
-        replacement_watch: ReplacementWatch,
-        *,
-        has_leader_label: Callable[[MemberId], bool],
-        leaderless_ms: Milliseconds,
-        metrics: ReconcileMetrics,
-        recovered: RecoveryRecord | None = None,
-        new_cluster_if_empty: bool = False,
-        timings: BootstrapTimings = BootstrapTimings(),  # noqa: B008 (it is frozen)
-    ) -> None:
-        """Create the controller of the bootstrap record for `node`.
-
-        `join` is called when this node should switch to a recovered cluster, with that cluster's ID. That happens once
-        the ConfigMap shows the recovery, the node has met a member of that cluster, and it has had no leader for
-        `leaderless_ms`. `recovered` is the last recovery recorded on this node's volume.
-        """
-        self._client = client
-        self._node = node
-        self._pods = pods
-        self._name = object_names.bootstrap_record(pods.statefulset)
-        self._legacy_name = f"{pods.statefulset}-birth"
-        self._join = join
-        self._replacement_watch = replacement_watch
-        self._has_leader_label = has_leader_label
-        self._leaderless_ms = leaderless_ms
-        self._metrics = metrics
-        self._recovered = recovered
-        self._new_cluster_if_empty = new_cluster_if_empty
+    def __init__(self, context: Context, timings: BootstrapTimings = BootstrapTimings()) -> None:  # noqa: B008 (frozen)
+        self._settings = context.settings
+        self._client = context.client
+        self._node = context.node
+        self._pods = context.settings.pods
+        self._name = object_names.bootstrap_record(self._pods.statefulset)
+        self._legacy_name = f"{self._pods.statefulset}-birth"
+        self._join = context.join_recovered
+        self._replacement_watch = context.replacement
+        self._readiness = context.manager.get(PodReadiness)
+        self._metrics = context.manager.metrics["bootstrap"]
         self._replacement: RecordWrite | None = None
         """The latest attempt to replace a cluster whose volumes are all empty."""
         self._timings = timings
@@ -217,7 +176,7 @@ class BootstrapController:
             # Use the node's current proposal. During the requests above, a member may have left, or may have returned
             # with the volume of an existing cluster.
             empty = EmptyVolumes(self._node.blank_nodes, holders)
-            node = BlankNode(self._node.bootstrap_proposal, highest_term, empty, self._new_cluster_if_empty)
+            node = BlankNode(self._node.bootstrap_proposal, highest_term, empty, self._settings.new_cluster_if_empty)
             match decide_bootstrap(found, node):
                 case InformNode(lookup):
                     return lookup
@@ -355,21 +314,24 @@ class BootstrapController:
     def _cluster_node(self) -> ClusterNode:
         record = self._node.bootstrap_record
         status = self._node.status()
-        recovered = self._recovered
+        recovered = self._settings.recovered
         assert record is not None  # a node never forgets its cluster while it runs
         if status.waiting_for is not None:
             recovered = None  # it is not yet decided whether the recovered cluster is the valid one
-        records_members = self._new_cluster_if_empty and leads_for_sure(status)
+        records_members = self._settings.new_cluster_if_empty and leads_for_sure(status)
         followed = None if status.leader == status.member else status.leader
         return ClusterNode(
             record,
             leading_term=status.term if leads_for_sure(status) else None,
             recovered_from=recovered.recovered_from if recovered and recovered.cluster == record.cluster else None,
-            leaderless=status.leader is None and status.leaderless_ms >= self._leaderless_ms,
+            leaderless=status.leader is None and status.leaderless_ms >= self._settings.leaderless_ms,
             members=frozenset(each.name for each in self._node.members.statuses()) if records_members else None,
             met=status.other_clusters,
             follows_unlabelled_leader=followed is not None and not self._has_leader_label(followed),
         )
+
+    def _has_leader_label(self, name: MemberId) -> bool:
+        return (pod := self._readiness.pod(name)) is not None and pod.metadata.role == LEADER
 
     async def _update(self, node: ClusterNode) -> None:
         for _ in range(_MAX_ATTEMPTS):

@@ -28,14 +28,12 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.members import MemberController
-from raftq_k8s.controllers.pod_model import ObservedPod, PodSet
+from raftq_k8s.controllers.pod_model import ObservedPod
 from raftq_k8s.controllers.pods.readiness import PodReadiness, WatchedPod
-from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeNotFound
 from raftq_k8s.kube.namespace_watch import CallInAgent, NamespaceWatch
-from raftq_k8s.kube.objects import ObjectMeta, Pod, Uid
+from raftq_k8s.kube.objects import ObjectMeta, Pod
 from raftq_k8s.kube.resources import POD_METADATA, PODS
 from raftq_k8s.raft.types import MemberId
 
@@ -47,45 +45,21 @@ PodListener: TypeAlias = Callable[[MemberId, ObservedPod | None], None]
 
 
 def setup(context: Context) -> None:
-    settings = context.settings
-    manager = context.manager
-    controller = PodController(
-        context.client,
-        settings.pods,
-        settings.member,
-        settings.pod_uid,
-        discovery=context.discovery,
-        members=manager.get(MemberController),
-        readiness=manager.get(PodReadiness),
-        begin_shutdown=context.begin_shutdown,
-    )
-    manager.add("pods", controller)
+    context.manager.add("pods", PodController(context))
 
 
 class PodController:
     """Watches, reads and patches the agents' pods, and passes what it learns to discovery and the other controllers."""
 
-    def __init__(
-        self,
-        client: KubeClient,
-        pod_set: PodSet,
-        member: MemberId,
-        uid: Uid | None,
-        *,
-        discovery: DiscoveryPoller,
-        members: MemberController,
-        readiness: PodReadiness,
-        begin_shutdown: Callable[[str], object],
-    ) -> None:
-        """Prepare the watch. Without a `uid`, the first pod that is read with the name `member` is this agent's pod."""
-        self.pod_set = pod_set
-        self._client = client
-        self._member = member
-        self._uid = uid
-        self._discovery = discovery
-        self._members = members
-        self._readiness = readiness
-        self._begin_shutdown = begin_shutdown
+    def __init__(self, context: Context) -> None:
+        self._pod_set = context.settings.pods
+        self._client = context.client
+        self._member = context.settings.member
+        self._uid = context.settings.pod_uid
+        self._discovery = context.discovery
+        self._members = context.manager.get(MemberController)
+        self._readiness = context.manager.get(PodReadiness)
+        self._begin_shutdown = context.begin_shutdown
         self._listeners: list[PodListener] = []
         self._listed: set[MemberId] = set()
         """The names of the StatefulSet's pods in the last list."""
@@ -98,7 +72,7 @@ class PodController:
             self._client,
             [PODS],
             self.register_handlers,
-            labels=self.pod_set.selector,
+            labels=self._pod_set.selector,
             on_connecting=self._readiness.watch_connecting,
         ).run()
 
@@ -154,14 +128,14 @@ class PodController:
         }
         state = {key: status.get(key) for key in ("conditions", "podIP")}
         needed = {"metadata": pod["metadata"], "spec": containers, "status": state}
-        return WatchedPod.of(go_json.convert(needed, Pod), self.pod_set)
+        return WatchedPod.of(go_json.convert(needed, Pod), self._pod_set)
 
     # --------------------------------------------------------------------------------------------------- fresh requests
 
     async def list(self) -> tuple[ObservedPod, ...]:
         """List the pods that match the StatefulSet's selector. Raises `KubeError`."""
         with self._readiness.recording_contact():
-            pods = tuple(map(self._observe, await self._client.list(POD_METADATA, labels=self.pod_set.selector)))
+            pods = tuple(map(self._observe, await self._client.list(POD_METADATA, labels=self._pod_set.selector)))
         before, self._listed = self._listed, {pod.name for pod in pods if pod.ours}
         self._discovery.pods_listed(self._listed)
         self._readiness.pods_listed(pods)
@@ -181,7 +155,7 @@ class PodController:
         return self._observe(await self._client.patch(POD_METADATA, name, patch))
 
     def _observe(self, metadata: ObjectMeta) -> ObservedPod:
-        pod = self.pod_set.pod(metadata)
+        pod = self._pod_set.pod(metadata)
         self._readiness.pod_read(pod)
         if pod.name == self._member:
             self._uid = self._uid or pod.uid

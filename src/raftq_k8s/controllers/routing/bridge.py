@@ -76,12 +76,12 @@ class BridgeController(Reconciler):
         self._pod_set = settings.pods
         self._readiness = context.manager.get(PodReadiness)
         self._routing_role = context.manager.get(RoutingRole)
-        self.services = LabelServices(context.client, self._readiness, settings.pods, settings.member)
+        self.services = LabelServices(context)
         families = [each.address_type for each in own.endpoints]
         pool = {name for family in families for name in bridge_rules.slice_names(settings.pods.statefulset, family)}
         direct_route = context.manager.find(DirectRouteController)
         self._bridged = direct_route.bridged if direct_route else BridgedPorts()
-        self._slices = OwnSlices(context.client, context.node, own.pod, pool, managed_by(MANAGER), self._loop)
+        self._slices = OwnSlices(context, own.pod, pool, managed_by(MANAGER), self._loop)
         self._period = _Period()
         self._returned_to: frozenset[Target] = frozenset()
         self._is_watching_copies = False

@@ -45,14 +45,12 @@ from raftq_k8s.controllers.routing.slice_rules import (
     decide_route_write,
 )
 from raftq_k8s.controllers.routing.slices import REPAIR_S, OwnSlices, Slices
-from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid, KubeNotFound, KubeRejected
 from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, PodReference, Uid
 from raftq_k8s.kube.resources import POD_METADATA, of_services
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
-from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.serving_role import Leading, PromotedApplication, watch_serving_role
+from raftq_k8s.node.serving_role import Leading, watch_serving_role
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.status.routing import DirectRouteReport
 
@@ -95,10 +93,7 @@ def setup(context: Context) -> None:
             ports.set_declared(pod.ports)
 
     readiness.subscribe(pods_changed)
-    routing_role = manager.get(RoutingRole)
-    controller = DirectRouteController(
-        client, context.node, route, routing_role, ports, bridged=bridged, application=context.application
-    )
+    controller = DirectRouteController(context, route, ports, bridged)
     ports.subscribe(controller.ports_changed)
     manager.add("direct-route", controller)
     manager.add("direct-ports", ports)
@@ -109,24 +104,20 @@ class DirectRouteController(Reconciler):
 
     def __init__(
         self,
-        client: KubeClient,
-        node: Raftq,
+        context: Context,
         own: OwnRoute,
-        routing_role: RoutingRole,
         ports: DirectPorts,
-        *,
-        bridged: BridgedPorts | None = None,
-        application: PromotedApplication | None = None,
+        bridged: BridgedPorts,
         timings: RouteTimings = RouteTimings(),  # noqa: B008 (it is frozen)
     ) -> None:
         super().__init__(log, timings)
-        self._client = client
-        self._node = node
+        self._client = context.client
+        self._node = context.node
         self._own = own
-        self.bridged = bridged or BridgedPorts()
-        self._routing_role = routing_role
+        self.bridged = bridged
+        self._routing_role = context.manager.get(RoutingRole)
         self._ports = ports
-        self._application = application
+        self._application = context.application
         self._timings = timings
         self._leadership: tuple[RouteRole, MemberId | None] | None = None
         """This member's role and the leader's name as last observed, used to detect changes."""
@@ -136,9 +127,9 @@ class DirectRouteController(Reconciler):
         self._lock = asyncio.Lock()
         services = {each.slice_name: each.service for each in (*own.endpoints, *self.bridged.slots)}
         selector = of_services(*dict.fromkeys(services.values()))
-        self._slices = OwnSlices(client, node, own.pod, services.keys(), selector, self._loop)
+        self._slices = OwnSlices(context, own.pod, services.keys(), selector, self._loop)
         self._addresses: int | None = None
-        routing_role.subscribe(self._leadership_changed)
+        self._routing_role.subscribe(self._leadership_changed)
         self._observed: list[EndpointSlice] = []
         self.pending = False
         """Whether the EndpointSlices still need to be checked or updated, for example after a change of leader."""

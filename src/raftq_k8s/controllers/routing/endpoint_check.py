@@ -17,13 +17,12 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.pod_model import pod_ordinal
 from raftq_k8s.controllers.routing.services import RECENT_S, LabelServices
-from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeRejected
 from raftq_k8s.kube.events import create_event
 from raftq_k8s.kube.objects import ObjectReference, Uid
-from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import Failover
 from raftq_k8s.raft.types import MemberId, Term
 from raftq_k8s.status.change_reasons import describe_change
@@ -43,10 +42,7 @@ _REMOVAL_POLL_S: Final = 0.01
 class EndpointCheck:
     def __init__(
         self,
-        client: KubeClient,
-        node: Raftq,
-        member: MemberId,
-        statefulset: str,
+        context: Context,
         services: LabelServices,
         interval_s: float,
         *,
@@ -59,10 +55,10 @@ class EndpointCheck:
         `is_needed` returns whether the endpoints must still be verified for the election in a given term.
         `write_label_again` removes and reapplies the leader label, and returns `True` if the removal succeeded.
         """
-        self._client = client
-        self._node = node
-        self._member = member
-        self._statefulset = statefulset
+        self._client = context.client
+        self._node = context.node
+        self._member = context.settings.member
+        self._statefulset = context.settings.pods.statefulset
         self._services = services
         self._interval_s = interval_s
         self._has_bridge = has_bridge

@@ -21,7 +21,6 @@ from typing import Final
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.pod_model import LEADER, LeaderAnnotations, ObservedPod
 from raftq_k8s.controllers.pods.controller import PodController
-from raftq_k8s.controllers.pods.readiness import PodReadiness
 from raftq_k8s.controllers.routing import label_rules
 from raftq_k8s.controllers.routing.bridge import BridgeController
 from raftq_k8s.controllers.routing.endpoint_check import EndpointCheck
@@ -29,7 +28,6 @@ from raftq_k8s.controllers.routing.label_rules import label_patch
 from raftq_k8s.controllers.routing.predecessor import Predecessor
 from raftq_k8s.controllers.routing.role import RoutingRole
 from raftq_k8s.controllers.routing.services import LabelServices
-from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import (
     KubeConflict,
     KubeError,
@@ -39,12 +37,10 @@ from raftq_k8s.kube.errors import (
     KubeRejected,
     KubeUnreachable,
 )
-from raftq_k8s.kube.objects import Uid
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.node.histograms import Histogram
-from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.serving_role import Leading, NotLeading, PromotedApplication, watch_serving_role
+from raftq_k8s.node.serving_role import Leading, NotLeading, watch_serving_role
 from raftq_k8s.raft.types import NO_TERM, MemberId, Term
 from raftq_k8s.util import log_markers
 from raftq_k8s.util.control_loop import all_completed, backoff, loop_time
@@ -103,62 +99,23 @@ class _Outcome(Enum):
 
 
 def setup(context: Context) -> None:
-    settings, manager = context.settings, context.manager
-    bridge = manager.find(BridgeController)
-    if bridge is None:
-        services = LabelServices(context.client, manager.get(PodReadiness), settings.pods, settings.member)
-        predecessor = None
-    else:
-        services = bridge.services
-        predecessor = Predecessor(context.node, settings.member, manager.get(PodReadiness), context.ask_peer)
-    controller = LabelController(
-        context.client,
-        context.node,
-        manager.get(PodController),
-        settings.member,
-        settings.pod_uid,
-        services=services,
-        routing_role=manager.get(RoutingRole),
-        bridge=bridge,
-        predecessor=predecessor,
-        application=context.application,
-    )
+    controller = context.manager.add("label", LabelController(context))
     context.transfers.subscribe(lambda target: controller.leave_label_to_successor())
-    manager.add("label", controller)
 
 
 class LabelController(Reconciler):
-    def __init__(
-        self,
-        client: KubeClient,
-        node: Raftq,
-        pod_controller: PodController,
-        member: MemberId,
-        uid: Uid | None = None,
-        *,
-        services: LabelServices,
-        routing_role: RoutingRole,
-        bridge: BridgeController | None = None,
-        predecessor: Predecessor | None = None,
-        application: PromotedApplication | None = None,
-        timings: LabelTimings = LabelTimings(),  # noqa: B008 (it is frozen)
-    ) -> None:
-        """Create the label controller for this agent's pod.
-
-        `uid` is the uid of this process's pod, from the downward API. Without it, the first pod that is found with the
-        member's name is taken to be that pod. A `bridge` needs a `predecessor`.
-        """
+    def __init__(self, context: Context, timings: LabelTimings = LabelTimings()) -> None:  # noqa: B008 (it is frozen)
         super().__init__(log, timings)
-        self._client = client
-        self._node = node
-        self._pod_controller = pod_controller
-        self._pod_set = pod_controller.pod_set
-        self._member = member
-        self.state = label_rules.LabelState(member, uid)
-        self._routing_role = routing_role
-        self._bridge = bridge
-        self._predecessor = predecessor
-        self._application = application
+        self._client = context.client
+        self._node = context.node
+        self._pod_controller = context.manager.get(PodController)
+        self._pod_set = context.settings.pods
+        self._member = context.settings.member
+        self.state = label_rules.LabelState(self._member, context.settings.pod_uid)
+        self._routing_role = context.manager.get(RoutingRole)
+        self._bridge = context.manager.find(BridgeController)
+        self._predecessor = None if self._bridge is None else Predecessor(context)
+        self._application = context.application
         self._timings = timings
 
         self._role: Leading | NotLeading | None = None
@@ -184,18 +141,15 @@ class LabelController(Reconciler):
         """Runs from this member's election until the label may wait no longer for the bridge."""
         self._foreign_leaders: tuple[str, ...] = ()
         self._endpoint_check = EndpointCheck(
-            client,
-            node,
-            member,
-            self._pod_set.statefulset,
-            services,
+            context,
+            LabelServices(context) if self._bridge is None else self._bridge.services,
             timings.endpoints,
-            has_bridge=bridge is not None,
+            has_bridge=self._bridge is not None,
             is_needed=self._needs_endpoint_check,
             write_label_again=self._write_label_again,
         )
-        pod_controller.subscribe(self.pod_changed)
-        routing_role.subscribe(self._routing_role_changed)
+        self._pod_controller.subscribe(self.pod_changed)
+        self._routing_role.subscribe(self._routing_role_changed)
 
         self.writes = Counter(written=0, conflict=0, gone=0, rejected=0, unreachable=0, withheld=0)
         """Number of label writes by outcome. A withheld write was not sent, because this member's role had changed."""

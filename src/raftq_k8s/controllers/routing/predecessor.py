@@ -8,11 +8,10 @@ it has handed over, so the new leader asks that pod's agent. A pod whose agent d
 import asyncio
 from typing import Final
 
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.handover.peer_health import PeerHealth
-from raftq_k8s.controllers.handover.successors import SHORT_WAIT_S, AskPeer
+from raftq_k8s.controllers.handover.successors import SHORT_WAIT_S
 from raftq_k8s.controllers.pods.readiness import PodReadiness
-from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.raft.types import MemberId
 
 _POLL_S: Final = 0.2
 
@@ -26,11 +25,11 @@ def keeps_serving(answer: PeerHealth | None) -> bool:
 
 
 class Predecessor:
-    def __init__(self, node: Raftq, member: MemberId, readiness: PodReadiness, ask: AskPeer) -> None:
-        self._node = node
-        self._member = member
-        self._readiness = readiness
-        self._ask = ask
+    def __init__(self, context: Context) -> None:
+        self._node = context.node
+        self._member = context.settings.member
+        self._readiness = context.manager.get(PodReadiness)
+        self._ask = context.ask_peer
 
     async def wait_while_serving(self, first_answer_s: float) -> None:
         """Wait until no other pod is known to serve with the label. Its agent must answer within `first_answer_s`."""

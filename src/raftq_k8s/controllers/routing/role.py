@@ -12,7 +12,6 @@ import math
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.handover.transfer_target import READY
 from raftq_k8s.controllers.pod_model import LEADER
@@ -21,7 +20,6 @@ from raftq_k8s.controllers.pods.readiness import PodReadiness
 from raftq_k8s.controllers.routing.hold import DEFERRAL_S, Hold, defers
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.runtime import Reconciler, Result
-from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, NotLeading, PromotedApplication, serving_role
 from raftq_k8s.raft.types import NO_TERM, MemberId, Term
 from raftq_k8s.util.control_loop import loop_time
@@ -49,48 +47,29 @@ class _State(NamedTuple):
 
 
 def setup(context: Context) -> None:
-    settings, manager = context.settings, context.manager
-    role = RoutingRole(
-        context.node,
-        settings.member,
-        manager.get(PodController),
-        manager.get(PodReadiness),
-        context.replacement,
-        settings.label_hold_s,
-        may_defer=settings.follows_readiness,
-    )
-    context.on_role_change(manager.add("hold", role).look_for_changes)
+    context.on_role_change(context.manager.add("hold", RoutingRole(context)).look_for_changes)
 
 
 class RoutingRole(Reconciler):
     """Tells the controllers of the label and the routes whether this member leads, holds the label, or defers."""
 
-    def __init__(
-        self,
-        node: Raftq,
-        member: MemberId,
-        pod_controller: PodController,
-        readiness: PodReadiness,
-        replacement: ReplacementWatch,
-        limit_s: float,
-        *,
-        may_defer: bool = True,
-    ) -> None:
+    def __init__(self, context: Context) -> None:
         super().__init__(log)
-        self._node = node
-        self._member = member
-        self._pod_controller = pod_controller
-        self._readiness = readiness
-        self._replacement = replacement
-        self._recorded = _State(Hold(limit_s))
+        settings = context.settings
+        self._node = context.node
+        self._member = settings.member
+        self._pod_controller = context.manager.get(PodController)
+        self._readiness = context.manager.get(PodReadiness)
+        self._replacement = context.replacement
+        self._recorded = _State(Hold(settings.label_hold_s))
         """The state that the listeners were last told about."""
-        self._may_defer = may_defer and limit_s > 0
+        self._may_defer = settings.follows_readiness and settings.label_hold_s > 0
         self._listed_in = NO_TERM
         """The last term in which this member has listed the pods as the leader."""
         self._listeners: list[Callable[[], object]] = []
         self._confirmation: asyncio.Task[Term | None] | None = None
         self._confirmed_until = -math.inf
-        readiness.subscribe(self.look_for_changes)
+        self._readiness.subscribe(self.look_for_changes)
 
     def subscribe(self, listener: Callable[[], object]) -> None:
         """Call `listener` when this member is elected, or `is_holding`, `is_deferring` or `is_replaced` changes."""

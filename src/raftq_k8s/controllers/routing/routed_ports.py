@@ -55,7 +55,7 @@ class RoutedPorts(Reconciler):
         self._agent_ports = {settings.http_port, settings.raft_port}
         self._readiness = context.manager.get(PodReadiness)
         self._direct = context.manager.find(DirectPorts)
-        self._label_services = LabelServices(context.client, self._readiness, settings.pods, settings.member)
+        self._label_services = LabelServices(context)
         self._services: Sequence[Service] = ()
         self._lists = 0
         self._has_application = False

@@ -4,13 +4,12 @@ import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
-from raftq_k8s.controllers.pod_model import LEADER, PodSet
+from raftq_k8s.controllers.context import Context
+from raftq_k8s.controllers.pod_model import LEADER
 from raftq_k8s.controllers.pods.readiness import PodReadiness
-from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.objects import EndpointSlice, Service
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, SERVICES, of_services
 from raftq_k8s.kube.slice_writes import is_managed_by_agents
-from raftq_k8s.raft.types import MemberId
 from raftq_k8s.util.control_loop import loop_time
 
 RECENT_S: Final = 2.0
@@ -31,11 +30,11 @@ def selecting_services(services: Iterable[Service], pod_labels: Mapping[str, str
 
 
 class LabelServices:
-    def __init__(self, client: KubeClient, readiness: PodReadiness, pod_set: PodSet, member: MemberId) -> None:
-        self._client = client
-        self._readiness = readiness
-        self._label_key = pod_set.label_key
-        self._member = member
+    def __init__(self, context: Context) -> None:
+        self._client = context.client
+        self._readiness = context.manager.get(PodReadiness)
+        self._label_key = context.settings.pods.label_key
+        self._member = context.settings.member
         self._listed: Sequence[Service] = ()
         self._listed_at = -math.inf
 

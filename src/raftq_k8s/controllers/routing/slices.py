@@ -4,13 +4,12 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Final, TypeAlias
 
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.routing.slice_rules import HigherTerm, RouteDecision
-from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeNotFound
 from raftq_k8s.kube.objects import EndpointSlice, PodReference
 from raftq_k8s.kube.resources import ENDPOINT_SLICES
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice, send
-from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.util.control_loop import ControlLoop, all_completed
 
 REPAIR_S: Final = 12.0
@@ -25,17 +24,11 @@ log = logging.getLogger(__name__)
 
 class OwnSlices:
     def __init__(
-        self,
-        client: KubeClient,
-        node: Raftq,
-        pod: PodReference,
-        names: Collection[str],
-        selector: str,
-        loop: ControlLoop,
+        self, context: Context, pod: PodReference, names: Collection[str], selector: str, loop: ControlLoop
     ) -> None:
         """Prepare to manage the slices with these `names`, which the label `selector` finds. `loop` logs problems."""
-        self._client = client
-        self._node = node
+        self._client = context.client
+        self._node = context.node
         self._pod = pod
         self._names = names
         self._selector = selector

@@ -8,6 +8,7 @@ import math
 import shlex
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import Mock
 
@@ -18,10 +19,9 @@ from raftq_k8s.controllers import auth_secret
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController, BootstrapTimings
 from raftq_k8s.controllers.bootstrap.record import ClusterNode, RecoveryRecord
 from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
-from raftq_k8s.controllers.pod_model import PodSet
+from raftq_k8s.controllers.pods.readiness import PodReadiness
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.resources import CONFIG_MAPS
-from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import UNSTARTED, NodeStatus
 from raftq_k8s.raft.bootstrap import Bootstrap, BootstrapRule, RecordFound, RecordLookup, RecordUnavailable
@@ -30,7 +30,7 @@ from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, Mem
 from tests.support.kube.closed_port import closed_port
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.logged import logged
-from tests.support.kube.operators import context_for
+from tests.support.kube.operators import context_for, context_of_fakes
 from tests.support.kube.overload import Overload
 
 NAMES = tuple(MemberId(f"raftq-{ordinal}") for ordinal in range(3))
@@ -112,21 +112,21 @@ class Controlled:
         self.joined: list[ClusterId] = []
         self.is_leader_labelled = True
         self.client = KubeClient(KubeClientConfig(url, "test"), first_limit_s=1)
-        self.metrics = ReconcileMetrics()
         self.watch = ReplacementWatch(cast(Raftq, self.node))
-        self.controller = BootstrapController(
+        context = context_of_fakes(
             self.client,
-            cast(Raftq, self.node),
-            PodSet("raftq", "app=raftq"),
-            self.joined.append,
-            self.watch,
-            has_leader_label=lambda name: self.is_leader_labelled,
-            leaderless_ms=LEADERLESS_MS,
-            metrics=self.metrics,
-            recovered=recovered,
-            timings=timings,
+            self.node,
+            {PodReadiness: SimpleNamespace(pod=self._watched_pod)},
+            {"leaderless_ms": LEADERLESS_MS, "recovered": recovered, "new_cluster_if_empty": False},
+            join_recovered=self.joined.append,
+            replacement=self.watch,
         )
+        self.metrics = context.manager.metrics["bootstrap"]
+        self.controller = BootstrapController(context, timings)
         self.task: asyncio.Task[None] | None = None
+
+    def _watched_pod(self, name: str) -> SimpleNamespace:
+        return SimpleNamespace(metadata=SimpleNamespace(role="leader" if self.is_leader_labelled else "follower"))
 
     def start(self) -> None:
         self.task = asyncio.create_task(self.controller.run())

@@ -3,20 +3,22 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from raftq_k8s import Raftq, RaftqOptions
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController, BootstrapTimings
 from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
-from raftq_k8s.controllers.pod_model import PodSet
+from raftq_k8s.controllers.pods.readiness import PodReadiness
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
-from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.raft.bootstrap import TERM_MARGIN, BootstrapRule
 from raftq_k8s.raft.types import ClusterId, MemberId
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.transport.websocket import WebsocketTransport
 from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.operators import context_of_fakes
 
 NAMES = tuple(MemberId(f"raftq-{ordinal}") for ordinal in range(3))
 RULE = BootstrapRule(NAMES, NAMES[0], external_record=True)
@@ -48,18 +50,16 @@ class Nodes:
                 self._transports[other].peer_discovered(name, "127.0.0.1", transport.port)
                 transport.peer_discovered(other, "127.0.0.1", self._transports[other].port)
             client = KubeClient(KubeClientConfig(self._api.url, "test"))
-            controller = BootstrapController(
+            labelled = SimpleNamespace(metadata=SimpleNamespace(role="leader"))
+            context = context_of_fakes(
                 client,
                 node,
-                PodSet("raftq", "app=raftq"),
-                lambda cluster: None,
-                ReplacementWatch(node),
-                has_leader_label=lambda name: True,
-                leaderless_ms=4000.0,
-                metrics=ReconcileMetrics(),
-                new_cluster_if_empty=self.new_cluster_if_empty,
-                timings=BootstrapTimings(poll=0.01, upkeep=0.01, lookup=0.05),
+                {PodReadiness: SimpleNamespace(pod=Mock(return_value=labelled))},
+                {"leaderless_ms": 4000.0, "recovered": None, "new_cluster_if_empty": self.new_cluster_if_empty},
+                join_recovered=lambda cluster: None,
+                replacement=ReplacementWatch(node),
             )
+            controller = BootstrapController(context, BootstrapTimings(poll=0.01, upkeep=0.01, lookup=0.05))
             self._controllers.append((client, asyncio.create_task(controller.run())))
 
     async def stop(self) -> None:

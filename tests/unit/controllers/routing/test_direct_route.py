@@ -8,14 +8,17 @@ import pytest
 
 from raftq_k8s.controllers.own_address import own_route
 from raftq_k8s.controllers.pod_model import LeaderAnnotations
+from raftq_k8s.controllers.routing.bridged_ports import BridgedPorts
 from raftq_k8s.controllers.routing.direct_ports import DirectPorts
 from raftq_k8s.controllers.routing.direct_route import DirectRouteController, RouteTimings
 from raftq_k8s.controllers.routing.port_rules import PodPorts
+from raftq_k8s.controllers.routing.role import RoutingRole
 from raftq_k8s.controllers.routing.slice_rules import HigherTerm, Serving, decide_route_write
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, ObjectMeta, PodReference
 from tests.support.kube.fake_leadership import FakeApplication, FakeNode, NoHold
 from tests.support.kube.logged import logged
+from tests.support.kube.operators import context_of_fakes
 
 SERVICE = "raftq-leader-direct"
 IPV4, IPV6 = f"{SERVICE}-ipv4", f"{SERVICE}-ipv6"
@@ -37,9 +40,10 @@ class Member:
         pod = PodReference(self.name, api.pods[self.name]["metadata"]["uid"], "test")
         own = own_route(SERVICE, pod, "worker-1", self.addresses, PORTS)
         ports = DirectPorts(self.client, SERVICE, PodPorts(PORTS, api=7481))  # test_direct_ports.py also runs it
-        self.controller = DirectRouteController(
-            self.client, self.node, own, NoHold(self.node), ports, application=application, timings=timings
+        context = context_of_fakes(
+            self.client, self.node, {RoutingRole: NoHold(self.node)}, {}, application=application
         )
+        self.controller = DirectRouteController(context, own, ports, BridgedPorts(), timings)
         self.task = asyncio.create_task(self.controller.run())
 
     async def lead(self, term):

@@ -10,16 +10,19 @@ from unittest.mock import MagicMock, Mock
 import msgspec
 import pytest
 
+from raftq_k8s.controllers.members import MemberController
 from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.controllers.pods.controller import PodController
+from raftq_k8s.controllers.pods.readiness import PodReadiness
 from raftq_k8s.controllers.routing.label import LabelController, LabelTimings
-from raftq_k8s.controllers.routing.services import LabelServices
+from raftq_k8s.controllers.routing.role import RoutingRole
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.objects import ObjectMeta
 from raftq_k8s.kube.resources import POD_METADATA
 from raftq_k8s.status.change_reasons import CHANGE_REASONS
 from tests.support.kube.fake_leadership import VOTERS, FakeApplication, FakeNode, NoHold
 from tests.support.kube.logged import logged
+from tests.support.kube.operators import context_of_fakes
 
 FAST = LabelTimings(check=0.05, retry=0.005, retry_cap=0.02, rejected=0.02, rejected_cap=0.04, clear=0.3, release=1)
 SERVICE = "raftq-leader"
@@ -36,29 +39,19 @@ class Member:
         self.client = KubeClient(KubeClientConfig(api.url, "test"), first_limit_s=1)
         self.deletions = []
         self.listed = []
-        pods = PodController(
-            self.client,
-            PodSet("raftq", "app=raftq"),
-            name,
-            uid,
-            discovery=SimpleNamespace(pods_listed=lambda names: self.listed.append(sorted(names))),
-            members=Mock(),
-            readiness=MagicMock(),
-            begin_shutdown=lambda reason: self.deletions.append(name),
-        )
-        watched = SimpleNamespace(pod=lambda name: SimpleNamespace(labels={"app": "raftq"}))
-        services = LabelServices(self.client, watched, pods.pod_set, name)
-        self.controller = LabelController(
+        readiness = MagicMock(pod=lambda name: SimpleNamespace(labels={"app": "raftq"}))
+        controllers = {MemberController: Mock(), PodReadiness: readiness, RoutingRole: NoHold(self.node)}
+        context = context_of_fakes(
             self.client,
             self.node,
-            pods,
-            name,
-            uid,
-            services=services,
-            routing_role=NoHold(self.node),
+            controllers,
+            {"member": name, "pod_uid": uid},
+            discovery=SimpleNamespace(pods_listed=lambda names: self.listed.append(sorted(names))),
+            begin_shutdown=lambda reason: self.deletions.append(name),
             application=application,
-            timings=timings,
         )
+        controllers[PodController] = PodController(context)
+        self.controller = LabelController(context, timings)
         self.task = None
 
     def start(self):
