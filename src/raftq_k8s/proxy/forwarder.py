@@ -10,6 +10,7 @@ import math
 import socket
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import KW_ONLY, dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -96,44 +97,33 @@ class _WaitingClient:
         """Whether one of the addresses in the last attempt was the proxy's own."""
 
 
+@dataclass(eq=False)
 class Forwarder:
-    def __init__(
-        self,
-        port: int,
-        *,
-        wait_s: float,
-        close_after_s: float,
-        slots: ConnectionSlots,
-        memory: SharedMemory,
-        poller: Poller,
-        own_ports: Sequence[int],
-        report: Report,
-        doctor: str,
-        locate: Callable[[str, int], tuple[str, int]] = HostPort,
-        port_name: str | None = None,
-    ) -> None:
-        """Prepare to forward to the leader's `port`, from the local ports `own_ports`.
+    port: int
+    """The leader's port."""
+    _: KW_ONLY
+    wait_s: float
+    """How long a new client waits for a leader."""
+    close_after_s: float
+    """How long a connection to a former leader stays open."""
+    slots: ConnectionSlots
+    memory: SharedMemory
+    poller: Poller
+    own_ports: Sequence[int]
+    """The local ports from which to connect."""
+    report: Report
+    doctor: str
+    locate: Callable[[str, int], tuple[str, int]] = HostPort
+    """Returns the address at which this machine reaches a port of the leader."""
+    port_name: str | None = None
+    """If the leader's pod has a port with this name, that port replaces `port`."""
 
-        A new client waits up to `wait_s` for a leader. A connection to a former leader stays open for `close_after_s`.
-        `locate` returns the address at which this machine reaches a port of the leader. If the leader's pod has a port
-        named `port_name`, that port replaces `port`.
-        """
-        self.port = port
-        self._port_name = port_name
+    def __post_init__(self) -> None:
         self.destination: Destination | None = None
         self.accepted = 0
         self.closed_by_change = 0
         self.slowed = 0
         self.dropped: Counter[DropReason] = Counter()
-        self._wait_s = wait_s
-        self._close_after_s = close_after_s
-        self._slots = slots
-        self._memory = memory
-        self._poller = poller
-        self._own_ports = own_ports
-        self._report = report
-        self._doctor = doctor
-        self._locate = locate
         self._loop = asyncio.get_running_loop()
         self._listeners: list[socket.socket] = []
         self._listening_ports: set[int] = set()
@@ -154,7 +144,7 @@ class Forwarder:
     @property
     def limit(self) -> int:
         """The connection limit, which all ports share."""
-        return self._slots.limit
+        return self.slots.limit
 
     def listen(self, address: HostPort) -> HostPort:
         """Accept clients at `address`, and return it with the actual port. Raises `OSError`."""
@@ -168,7 +158,7 @@ class Forwarder:
     def stop_listening(self) -> None:
         while self._listeners:
             listener = self._listeners.pop()
-            self._poller.forget(listener.fileno())
+            self.poller.forget(listener.fileno())
             listener.close()
 
     def set_destination(self, destination: Destination | None) -> None:
@@ -178,13 +168,13 @@ class Forwarder:
             return
         if not (previous and destination and previous.host == destination.host):
             if previous:
-                timer = self._loop.call_later(self._close_after_s, self._close_host, previous.host)
+                timer = self._loop.call_later(self.close_after_s, self._close_host, previous.host)
                 self._closing[previous.host] = timer
             if destination:
                 if closing := self._closing.pop(destination.host, None):
                     closing.cancel()
                 ended = sum(host != destination.host for host in self._hosts.values())
-                self._report(LeaderChanged(destination.host, self.port, ended))
+                self.report(LeaderChanged(destination.host, self.port, ended))
         for client in self._waiting:
             client.lacks_port = False
             if leader := self._end_handshake(client):
@@ -194,7 +184,7 @@ class Forwarder:
 
     def close_overdue(self, stalled_s: float) -> None:
         """Close the connections to former leaders now, if a stall of the proxy has used up their time to finish."""
-        if self.destination and stalled_s >= self._close_after_s:
+        if self.destination and stalled_s >= self.close_after_s:
             for former, timer in [*self._closing.items()]:
                 timer.cancel()
                 self._close_host(former)
@@ -208,10 +198,10 @@ class Forwarder:
             relay.cut(resets_client=relay.has_more_response)
 
     def relay_changed(self, relay: Relay) -> None:
-        self._slots.update(relay)
+        self.slots.update(relay)
         if relay.is_closed:
             del self._hosts[relay]
-            self._report(ClientDisconnected(len(self._slots.relays)))
+            self.report(ClientDisconnected(len(self.slots.relays)))
 
     def count_slowed(self) -> None:
         self.slowed += 1
@@ -222,7 +212,7 @@ class Forwarder:
 
     def _watch_listener(self, listener: socket.socket) -> None:
         if listener in self._listeners:
-            self._poller.watch(listener.fileno(), READABLE, lambda _: self._accept(listener))
+            self.poller.watch(listener.fileno(), READABLE, lambda _: self._accept(listener))
 
     def _accept(self, listener: socket.socket) -> None:
         for _ in range(_CLIENTS_PER_TURN):
@@ -231,43 +221,43 @@ class Forwarder:
             except (BlockingIOError, ConnectionError):
                 return
             except OSError:  # out of files or memory: the clients wait in the listener's backlog
-                self._poller.watch(listener.fileno(), 0, lambda _: None)
+                self.poller.watch(listener.fileno(), 0, lambda _: None)
                 self._loop.call_later(_RETRY_DELAY_S, self._watch_listener, listener)
                 return
             self._admit(client)
 
     def _admit(self, connection: socket.SocketType) -> None:
         self.accepted += 1
-        if not self._wait_s and self.destination is None:
+        if not self.wait_s and self.destination is None:
             sockets.close_orderly(connection)
             self._count_drop(DropReason.NO_LEADER)
             return
-        if not self._slots.make_room():
+        if not self.slots.make_room():
             sockets.close_orderly(connection)
             self._count_drop(DropReason.LIMIT)
             return
         client = _WaitingClient(connection)
         self._waiting[client] = None
-        self._slots.waiting += 1
+        self.slots.waiting += 1
         self._connect(client)
         if client in self._waiting:
-            client.expiry = self._loop.call_later(self._wait_s or _CONNECT_WITHOUT_WAIT_S, self._expire, client)
-            self._poller.watch(connection.fileno(), 0, lambda _: self._dismiss_if_reset(client))
+            client.expiry = self._loop.call_later(self.wait_s or _CONNECT_WITHOUT_WAIT_S, self._expire, client)
+            self.poller.watch(connection.fileno(), 0, lambda _: self._dismiss_if_reset(client))
 
     def _connect(self, client: _WaitingClient, addresses: Iterator[str] | None = None) -> None:
         """Try the destination's addresses, or the remaining `addresses`. If all fail, queue the client for a retry."""
         if addresses is None:
-            known = self.destination.addresses if self.destination and not self._poller.must_pause() else ()
+            known = self.destination.addresses if self.destination and not self.poller.must_pause() else ()
             addresses = iter(known)
             client.lacks_port = bool(known)
             client.meets_listener = False
         for address in addresses:
             try:
-                target = self._locate(address, self._leader_port())
+                target = self.locate(address, self._leader_port())
                 if self._is_own_listener(target):
                     client.meets_listener = True
                     continue
-                leader = dial(target, self._own_ports)
+                leader = dial(target, self.own_ports)
             except OSError as error:
                 client.lacks_port &= isinstance(error, NoLocalPort)  # an unusable IPv6 address gives the same error
                 continue
@@ -287,9 +277,9 @@ class Forwarder:
             self._retry_later()
 
     def _leader_port(self) -> int:
-        if self.destination is None or self._port_name is None:
+        if self.destination is None or self.port_name is None:
             return self.port
-        return dict(self.destination.ports).get(self._port_name, self.port)
+        return dict(self.destination.ports).get(self.port_name, self.port)
 
     def _is_own_listener(self, target: tuple[str, int]) -> bool:
         return target[1] in self._listening_ports and any(sockets.leads_to(target, each) for each in self._listeners)
@@ -332,17 +322,17 @@ class Forwarder:
     def _forward(self, client: _WaitingClient, leader: socket.SocketType) -> None:
         assert self.destination is not None  # a change of the destination ends all handshakes
         self._stop_waiting(client)
-        relay = Relay(client.socket, leader, self._poller, self._memory, self)
+        relay = Relay(client.socket, leader, self.poller, self.memory, self)
         self._hosts[relay] = self.destination.host
-        self._slots.relays.add(relay)
-        self._report(ClientConnected(len(self._slots.relays)))
+        self.slots.relays.add(relay)
+        self.report(ClientConnected(len(self.slots.relays)))
         if self._queue:  # the leader accepts connections, so the next client need not wait for the timer
             self._loop.call_soon(self._retry_next)
 
     def _stop_waiting(self, client: _WaitingClient) -> None:
         del self._waiting[client]
         self._queue.pop(client, None)
-        self._slots.waiting -= 1
+        self.slots.waiting -= 1
         if client.expiry is not None:
             client.expiry.cancel()
 
@@ -350,7 +340,7 @@ class Forwarder:
         self._stop_waiting(client)
         if leader := self._end_handshake(client):
             leader.close()
-        self._poller.forget(client.socket.fileno())
+        self.poller.forget(client.socket.fileno())
         sockets.close_orderly(client.socket)
 
     def _dismiss_if_reset(self, client: _WaitingClient) -> None:
@@ -377,8 +367,8 @@ class Forwarder:
     def _warn(self, action: str, count: int, advice: str) -> None:
         if self._loop.time() >= self._next_warning.get(advice, -math.inf):
             self._next_warning[advice] = self._loop.time() + _WARNING_INTERVAL_S
-            limit = self._slots.limit
-            memory_bytes = self._memory.budget.limit_bytes
+            limit = self.slots.limit
+            memory_bytes = self.memory.budget.limit_bytes
             remedy = _limit_remedy(limit, memory_bytes)
-            advice = advice.format(limit=limit, more_connections=remedy, doctor=self._doctor, memory=memory_bytes >> 20)
+            advice = advice.format(limit=limit, more_connections=remedy, doctor=self.doctor, memory=memory_bytes >> 20)
             log.warning("%s a connection for port %d (%d so far): %s", action, self.port, count, advice)

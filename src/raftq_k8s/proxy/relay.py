@@ -12,6 +12,7 @@ import errno
 import socket
 import sys
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Protocol
 
 from raftq_k8s.proxy import sockets
@@ -44,43 +45,29 @@ class Owner(Protocol):
     def count_closed_for_memory(self) -> None: ...
 
 
+@dataclass(eq=False, slots=True)
 class _End:
     """The state of one of the two sockets."""
 
-    __slots__ = (
-        "buffer",
-        "carried_bytes",
-        "error",
-        "events",
-        "held",
-        "is_complete",
-        "is_drained",
-        "is_full",
-        "is_shut_down",
-        "is_transferring",
-        "socket",
-    )
-
-    def __init__(self, connection: socket.SocketType) -> None:
-        self.socket = connection
-        self.buffer: ReceiveBuffer | None = None
-        self.carried_bytes = 0
-        """The bytes that were received, and not yet counted for the buffer."""
-        self.held = b""
-        """The bytes that the socket has not accepted yet."""
-        self.events = _UNWATCHED
-        """The events for which the poller watches the socket."""
-        self.error = 0
-        """The first error. The kernel reports it only once, and then pretends that the stream has ended normally."""
-        self.is_drained = False
-        """Whether nothing more can be read."""
-        self.is_complete = False
-        """Whether the received stream ended with a half-close."""
-        self.is_full = False
-        """Whether bytes, or the end of the stream, wait for the socket to become writable."""
-        self.is_shut_down = False
-        self.is_transferring = False
-        """Whether the socket has just received more than a short message."""
+    socket: socket.SocketType
+    buffer: ReceiveBuffer | None = None
+    carried_bytes: int = 0
+    """The bytes that were received, and not yet counted for the buffer."""
+    held: bytes = b""
+    """The bytes that the socket has not accepted yet."""
+    events: int = _UNWATCHED
+    """The events for which the poller watches the socket."""
+    error: int = 0
+    """The first error. The kernel reports it only once, and then pretends that the stream has ended normally."""
+    is_drained: bool = False
+    """Whether nothing more can be read."""
+    is_complete: bool = False
+    """Whether the received stream ended with a half-close."""
+    is_full: bool = False
+    """Whether bytes, or the end of the stream, wait for the socket to become writable."""
+    is_shut_down: bool = False
+    is_transferring: bool = False
+    """Whether the socket has just received more than a short message."""
 
     def fail(self, error: int | None) -> None:
         self.error = self.error or error or errno.ECONNRESET

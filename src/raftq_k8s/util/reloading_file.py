@@ -4,6 +4,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 from threading import Thread
 from typing import Generic, TypeAlias, TypeVar
@@ -21,37 +22,26 @@ class UnusableFile(Exception):
     """A file cannot be read or has invalid content. The message includes the path and the reason."""
 
 
+@dataclass(eq=False)
 class ReloadingFile(Generic[_T]):
-    """A value that is loaded from files, and reloaded when one of them changes.
+    """A value that is loaded from files when it is first used, and reloaded when one of them changes.
 
     If the files become unusable, `get` raises `UnusableFile`, whereas `get_last_valid` returns the previous value.
     """
 
-    def __init__(
-        self,
-        description: str,
-        paths: Sequence[Path],
-        load: Callable[[], _T],
-        *,
-        check_interval_s: float = 0.0,
-        clock: Callable[[], float] = time.monotonic,
-        may_hang: bool = False,
-    ) -> None:
-        """Create a value that is loaded from the files `paths` when it is first used.
+    description: str
+    """Identifies the value in log messages, for example "member certificate"."""
+    paths: Sequence[Path]
+    load: Callable[[], _T]
+    """May raise `OSError`, `UnusableFile` or `ValueError`. The message of the last is prefixed with the file names."""
+    _: KW_ONLY
+    check_interval_s: float = 0.0
+    """The shortest time between two checks for changes."""
+    clock: Callable[[], float] = time.monotonic
+    may_hang: bool = False
+    """Set this for files that can be on the agent's volume. Their value then stays in use while that volume hangs."""
 
-        `description` identifies the value in log messages, for example "member certificate". The files are checked for
-        changes at most once per `check_interval_s`. Set `may_hang` for files that can be on the agent's volume. Their
-        loaded value then stays in use while that volume does not respond.
-
-        `load` reads the files and returns the value. It may raise `OSError`, `ValueError` or `UnusableFile`. The
-        message of a `ValueError` is prefixed with the file names.
-        """
-        self._description = description
-        self._paths = tuple(paths)
-        self._load = load
-        self._check_interval_s = check_interval_s
-        self._clock = clock
-        self._may_hang = may_hang
+    def __post_init__(self) -> None:
         self._stat_thread: Thread | None = None
         self._results: deque[_Versions] = deque(maxlen=1)
         """The thread's latest result. The next check uses a late one, so a slow volume only delays a reload."""
@@ -83,7 +73,7 @@ class ReloadingFile(Generic[_T]):
         if self._value is None:
             raise UnusableFile(self._error)
         if self._error not in (None, self._logged_error):
-            log.error("cannot use the new %s; the previous version stays in use: %s", self._description, self._error)
+            log.error("cannot use the new %s; the previous version stays in use: %s", self.description, self._error)
         self._logged_error = self._error
         return self._value[0]
 
@@ -93,16 +83,16 @@ class ReloadingFile(Generic[_T]):
         self._next_check = float("-inf")
 
     def _refresh(self) -> None:
-        now = self._clock()
+        now = self.clock()
         if now < self._next_check:
             return
-        self._next_check = now + self._check_interval_s
+        self._next_check = now + self.check_interval_s
         versions = self._read_versions()  # before loading: a later change is then seen at the next check
         if versions is None or (versions == self._versions and not self._try_again):
             return
         self._try_again = False
         try:
-            value = self._load()
+            value = self.load()
         except UnusableFile as error:
             self._error = str(error)
         except OSError as error:
@@ -112,14 +102,14 @@ class ReloadingFile(Generic[_T]):
             self._error = f"{self._names()}: {error}"
         else:
             if self._value is not None and self._versions is not None:
-                log.info("loaded the new %s", self._description)
+                log.info("loaded the new %s", self.description)
             self._value, self._error = (value,), None
         self._versions = versions
 
     def _read_versions(self) -> _Versions | None:
         """Return the files' versions, or `None` while even `stat` hangs, as it can on a network file system."""
-        versions = map(_version, self._paths)
-        if not self._may_hang or self._value is None:
+        versions = map(_version, self.paths)
+        if not self.may_hang or self._value is None:
             return tuple(versions)
         if self._stat_thread is None or not self._stat_thread.is_alive():
             self._stat_thread = Thread(target=lambda: self._results.append(tuple(versions)), name="stat", daemon=True)
@@ -128,7 +118,7 @@ class ReloadingFile(Generic[_T]):
         return self._results.pop() if self._results else None
 
     def _names(self) -> str:
-        return ", ".join(map(str, self._paths))
+        return ", ".join(map(str, self.paths))
 
 
 def _version(path: Path) -> tuple[int, int, int, int] | None:

@@ -13,6 +13,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from typing import Final, Protocol
 
@@ -68,37 +69,27 @@ class HealthCheck(Protocol):
     def unhealthy_for_s(self) -> float: ...
 
 
+@dataclass(eq=False)
 class HandoverController:
-    def __init__(
-        self,
-        node: Raftq,
-        member: MemberId,
-        *,
-        transfers: Transfers,
-        successors: Successors,
-        health_check: HealthCheck | None = None,
-        preference: PreferenceWatch | None = None,
-        disk_stall: DiskStall | None = None,
-        may_lead: bool = True,
-        label_holder: Callable[[], MemberId | None] = lambda: None,
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
-        """Create the controller of `member`. `may_lead` is false with the setting `nofailover`."""
-        self._node = node
-        self._member = member
-        self._transfers = transfers
-        self._successors = successors
-        self._readiness = readiness = successors.readiness
-        self.follows_readiness = successors.follows_readiness
-        self._health_check = health_check
-        self._listener_watch = successors.listener_watch
-        self._preference = preference
-        self._disk_stall = disk_stall or DiskStall()
-        self._may_lead = may_lead
-        self._label_holder = label_holder
-        self._clock = clock
+    node: Raftq
+    member: MemberId
+    _: KW_ONLY
+    transfers: Transfers
+    successors: Successors
+    health_check: HealthCheck | None = None
+    preference: PreferenceWatch | None = None
+    disk_stall: DiskStall = field(default_factory=DiskStall)
+    may_lead: bool = True
+    """False with the setting `nofailover`."""
+    label_holder: Callable[[], MemberId | None] = lambda: None
+    clock: Callable[[], float] = time.monotonic
+
+    def __post_init__(self) -> None:
+        self._readiness = self.successors.readiness
+        self.follows_readiness = self.successors.follows_readiness
+        self._listener_watch = self.successors.listener_watch
         self._loop = ControlLoop(log)
-        self._history = ReadinessHistory(clock())
+        self._history = ReadinessHistory(self.clock())
         self._full_volume = FullVolumeHistory()
         self._others: Sequence[Listeners] = ()
         """The listeners of the other members, according to their latest answers."""
@@ -107,13 +98,13 @@ class HandoverController:
         self._deciding: asyncio.Timeout | None = None
         self.blocked: StayReason | None = None
         """The reason why this member keeps its leadership although it is unhealthy, or `None` if there is none."""
-        transfers.subscribe(successors.record_attempt)
-        if preference is not None:
-            transfers.subscribe(preference.postpone)
-        if readiness is not None:
-            readiness.subscribe(self._on_change)
-        if health_check is not None:
-            health_check.subscribe(self._loop.enqueue)
+        self.transfers.subscribe(self.successors.record_attempt)
+        if self.preference is not None:
+            self.transfers.subscribe(self.preference.postpone)
+        if self._readiness is not None:
+            self._readiness.subscribe(self._on_change)
+        if self.health_check is not None:
+            self.health_check.subscribe(self._loop.enqueue)
         if self._listener_watch is not None:
             self._listener_watch.subscribe(self._on_listeners_changed)
 
@@ -128,25 +119,25 @@ class HandoverController:
 
     def port_report(self) -> PortReport | None:
         """Return the state of the routed ports, or `None` if this member does not lead or checks no ports."""
-        if self._listener_watch is None or self._node.leadership().role != "leader":
+        if self._listener_watch is None or self.node.leadership().role != "leader":
             return None
-        return self._listener_watch.report(self._history.serving_for_s(self._clock()))
+        return self._listener_watch.report(self._history.serving_for_s(self.clock()))
 
     def peer_health(self) -> PeerHealth:
         """Return this member's health. The leader queries this from each member to choose its successor."""
-        now, pod = self._clock(), self._own_pod()
+        now, pod = self.clock(), self._own_pod()
         self._check_listeners()
         self._record_history()
-        status = self._node.status()
-        eligible = self._may_lead and not self._is_drained
+        status = self.node.status()
+        eligible = self.may_lead and not self._is_drained
         return PeerHealth(
-            application_healthy=self._health_check is None or self._health_check.is_healthy,
+            application_healthy=self.health_check is None or self.health_check.is_healthy,
             may_lead=eligible and not (status.is_loading or status.is_disk_stalled),
             handover_ages_s=tuple(now - at for at in self._history.handovers),
             pod_ready=None if pod is None else pod.ready,
             reaches_api=None if self._readiness is None else self._readiness.reaches_api,
             ready_as_follower=self._history.ready_as_follower,
-            listeners=self._successors.own_listeners,
+            listeners=self.successors.own_listeners,
             silent_ports=frozenset() if self._listener_watch is None else self._listener_watch.silent_ports,
             disk_wait_s=status.disk_wait_ms / 1000,
             incarnation=status.incarnation if status.connected and status.waiting_for is None else "",
@@ -158,16 +149,16 @@ class HandoverController:
 
         Raises the errors of `Raftq.transfer_leadership`.
         """
-        if self._disk_stall.lacks_quorum:
+        if self.disk_stall.lacks_quorum:
             raise InvalidTransferTarget(
                 "cannot transfer leadership, because the leader's disk has stalled and too few other voters can write "
                 "to elect a successor; repair a volume first"
             )
         if target is None:
-            target = await self._successors.choose(TransferCause.REQUESTED)
+            target = await self.successors.choose(TransferCause.REQUESTED)
         else:
-            await self._successors.check_target(target)
-        return await self._transfers.attempt(target, TransferCause.REQUESTED, timeout_s)
+            await self.successors.check_target(target)
+        return await self.transfers.attempt(target, TransferCause.REQUESTED, timeout_s)
 
     def drain(self) -> None:
         """Hand the leadership over now and whenever this member leads again, because the member is shutting down."""
@@ -179,29 +170,29 @@ class HandoverController:
 
     @property
     def is_transferring(self) -> bool:
-        return self._transfers.in_progress > 0
+        return self.transfers.in_progress > 0
 
     async def run(self) -> None:
         """Call `reconcile` whenever one of its inputs may have changed, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(watch_serving_role(self._node, None, self._on_change))
+            tasks.create_task(watch_serving_role(self.node, None, self._on_change))
             while True:
                 self._loop.dequeue()
                 await self.reconcile()
-                retry_s = self._retry_at - self._clock()
+                retry_s = self._retry_at - self.clock()
                 wait_s = retry_s if retry_s > 0 else _POLL_S  # no event announces a full or stalled volume
-                await self._loop.wait(wait_s if self._node.leadership().role == "leader" else None)
+                await self._loop.wait(wait_s if self.node.leadership().role == "leader" else None)
 
     async def reconcile(self) -> None:
         """If this member leads and has a cause to hand over, do what `decide_handover` says."""
-        self._full_volume.observe(is_full=self._node.status().volume_full)
-        has_lost_port = bool(self._successors.own_listeners.lost)  # only the others may know whether that port counts
+        self._full_volume.observe(is_full=self.node.status().volume_full)
+        has_lost_port = bool(self.successors.own_listeners.lost)  # only the others may know whether that port counts
         if not self._leads() or not (find_causes(leader := self._leader_health()) or has_lost_port):
             self._stay(None)
             self._loop.succeeded()
             self._retry_at = -math.inf
             return
-        if self._clock() < self._retry_at:
+        if self.clock() < self._retry_at:
             return
         try:
             async with asyncio.timeout(None) as self._deciding:
@@ -218,7 +209,7 @@ class HandoverController:
             self._stay(None if decision is None else decision.reason)
 
     async def _ask_and_decide(self, leader: LeaderHealth) -> HandOver | KeepLeadership | None:
-        asked_at = self._clock()
+        asked_at = self.clock()
         answers = await self._ask(leader, partial(self._finds_holder, leader))
         decision = self._decide(answers)
         if not isinstance(decision, HandOver):
@@ -226,7 +217,7 @@ class HandoverController:
         may_lack_answers = self._finds_holder(leader, answers)
         await self._confirm(decision.cause)
         leader = self._leader_health()
-        if leader.has_crashed and not leader.drained and self._clock() - asked_at > _FRESH_S:
+        if leader.has_crashed and not leader.drained and self.clock() - asked_at > _FRESH_S:
             # Whatever crashed this application may have crashed the others meanwhile.
             answered = set(answers)
             answers = await self._ask(leader, answered.issubset)
@@ -235,16 +226,16 @@ class HandoverController:
         return self._decide(answers)
 
     def _finds_holder(self, leader: LeaderHealth, answers: Answers) -> bool:
-        return holder_to_return_to(leader, self._successors.peers(answers)) is not None
+        return holder_to_return_to(leader, self.successors.peers(answers)) is not None
 
     async def _ask(self, leader: LeaderHealth, is_enough: Callable[[Answers], bool]) -> Answers:
         """Query the other members, and record their listeners."""
         if leader.drained:
-            answers = await self._successors.ask_quickly()
+            answers = await self.successors.ask_quickly()
         else:
-            needs_answers = self._health_check is not None or leader.has_lost_api
+            needs_answers = self.health_check is not None or leader.has_lost_api
             timeout_s = LONG_WAIT_S if needs_answers else SHORT_WAIT_S
-            answers = await self._successors.ask(timeout_s, check_api=leader.has_lost_api, is_enough=is_enough)
+            answers = await self.successors.ask(timeout_s, check_api=leader.has_lost_api, is_enough=is_enough)
         self._others = [answer.listeners for answer in answers.values()]
         if self._listener_watch is not None:
             self._listener_watch.remember(open_ports(self._others))
@@ -267,7 +258,7 @@ class HandoverController:
             await self._readiness.refresh()  # the watch may be behind, and without the API no label could move
 
     def _leads(self) -> bool:
-        status = self._node.status()
+        status = self.node.status()
         return leads_for_sure(status) and not status.transferring
 
     def _on_change(self) -> None:
@@ -283,38 +274,38 @@ class HandoverController:
             self._listener_watch.check()
 
     def _record_history(self) -> None:
-        pod, leads = self._own_pod(), self._node.leadership().role == "leader"
-        age_s = math.inf if self._readiness is None else self._readiness.age_s(self._member)
-        ready = pod is not None and pod.ready and not self._successors.own_listeners.crashed_ports()
-        self._history.observe(self._clock(), ready=ready, leads=leads, pod_age_s=age_s)
+        pod, leads = self._own_pod(), self.node.leadership().role == "leader"
+        age_s = math.inf if self._readiness is None else self._readiness.age_s(self.member)
+        ready = pod is not None and pod.ready and not self.successors.own_listeners.crashed_ports()
+        self._history.observe(self.clock(), ready=ready, leads=leads, pod_age_s=age_s)
 
     def _closed_ports(self) -> frozenset[int]:
-        return self._successors.own_listeners.crashed_ports(counting_ports(self._others))
+        return self.successors.own_listeners.crashed_ports(counting_ports(self._others))
 
     def _own_pod(self) -> PodHealth | None:
-        return None if self._readiness is None else self._readiness.health(self._member)
+        return None if self._readiness is None else self._readiness.health(self.member)
 
     def _leader_health(self) -> LeaderHealth:
-        ages_s = [time.time() - failover.at for failover in self._node.failovers()] or [0.0]
-        failing_for_s = 0.0 if self._health_check is None else self._health_check.unhealthy_for_s
+        ages_s = [time.time() - failover.at for failover in self.node.failovers()] or [0.0]
+        failing_for_s = 0.0 if self.health_check is None else self.health_check.unhealthy_for_s
         closed_for_s = 0.0 if self._listener_watch is None else self._listener_watch.closed_for_s(self.closed_port)
         return LeaderHealth(
-            pod=self._successors.pod(self._member),
-            application_failed=self._health_check is not None and self._health_check.has_failed,
+            pod=self.successors.pod(self.member),
+            application_failed=self.health_check is not None and self.health_check.has_failed,
             closed_ports=self._closed_ports(),
             has_lost_api=self.follows_readiness and self._readiness is not None and self._readiness.has_lost_api,
-            lacks_quorum=self._disk_stall.lacks_quorum,
-            steps_aside=self._disk_stall.steps_aside,
-            doubtful_disks=self._disk_stall.doubtful_disks,
-            volume_full=self._node.status().volume_full,
-            handed_back_by=self._full_volume.handed_back_by(self._clock()),
-            preferred=None if self._preference is None else self._preference.due,
+            lacks_quorum=self.disk_stall.lacks_quorum,
+            steps_aside=self.disk_stall.steps_aside,
+            doubtful_disks=self.disk_stall.doubtful_disks,
+            volume_full=self.node.status().volume_full,
+            handed_back_by=self._full_volume.handed_back_by(self.clock()),
+            preferred=None if self.preference is None else self.preference.due,
             drained=self._is_drained,
-            paused=self._node.state.paused is not None,
+            paused=self.node.state.paused is not None,
             ready_as_follower=self._history.ready_as_follower,
             unhealthy_for_s=max(failing_for_s, closed_for_s),
-            unready_for_s=self._history.unready_for_s(self._clock()) if self.follows_readiness else 0.0,
-            label_holder=self._label_holder(),
+            unready_for_s=self._history.unready_for_s(self.clock()) if self.follows_readiness else 0.0,
+            label_holder=self.label_holder(),
             leader_for_s=ages_s[-1],
             member_for_s=ages_s[0],
         )
@@ -325,15 +316,15 @@ class HandoverController:
         ages_s = [age_s for report in (self.peer_health(), *answers.values()) for age_s in report.handover_ages_s]
         leader = self._leader_health()
         prefers_ready = leader.steps_aside or leader.volume_full or leader.pod == UNSELECTED
-        peers = self._successors.peers(answers, prefers_ready=prefers_ready)
+        peers = self.successors.peers(answers, prefers_ready=prefers_ready)
         return decide_handover(leader, peers, ages_s)
 
     async def _hand_over(self, handover: HandOver) -> None:
         if handover.adds_back_off:
-            self._history.handovers.append(self._clock())  # the successor may ask for it before the transfer returns
+            self._history.handovers.append(self.clock())  # the successor may ask for it before the transfer returns
         port = self.closed_port if handover.cause is TransferCause.APPLICATION_UNHEALTHY else None
         try:
-            leader = await self._transfers.attempt(handover.successor, handover.cause, _TRANSFER_TIMEOUT_S, port)
+            leader = await self.transfers.attempt(handover.successor, handover.cause, _TRANSFER_TIMEOUT_S, port)
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
             if handover.adds_back_off and self._history.handovers:
                 self._history.handovers.pop()
@@ -341,7 +332,7 @@ class HandoverController:
         else:
             self._stay(None)
             if handover.cause is TransferCause.DISK_FULL:
-                self._full_volume.handed_over(leader, self._clock())
+                self._full_volume.handed_over(leader, self.clock())
             is_planned = handover.cause in (TransferCause.SHUTDOWN, TransferCause.PREFERENCE)
             level = logging.INFO if is_planned else logging.WARNING
             cause = handover.cause.description if port is None else f"the application's port {port} was closed"
@@ -349,7 +340,7 @@ class HandoverController:
 
     def _retry_later(self, reason: StayReason, error: Exception, at_least_s: float = 0.0) -> None:
         self._stay(reason, error)
-        self._retry_at = self._clock() + max(at_least_s, self._loop.retry_delay(_FIRST_RETRY_S, _MAX_RETRY_S))
+        self._retry_at = self.clock() + max(at_least_s, self._loop.retry_delay(_FIRST_RETRY_S, _MAX_RETRY_S))
 
     def _stay(self, reason: StayReason | None, error: Exception | None = None) -> None:
         causes = [] if reason is None else find_causes(self._leader_health())

@@ -14,6 +14,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 
 from raftq_k8s.controllers.handover.successors import LONG_WAIT_S, Successors
 from raftq_k8s.controllers.handover.transfer import Application
@@ -100,23 +101,18 @@ class Ranking:
                 self._reread_at = math.inf
 
 
+@dataclass(eq=False)
 class PreferenceWatch:
-    def __init__(
-        self,
-        node: Raftq,
-        ranking: Ranking,
-        successors: Successors,
-        application: Application | None = None,
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
-        self._node = node
-        self._ranking = ranking
-        self._successors = successors
-        self._application = application
-        self._clock = clock
+    node: Raftq
+    ranking: Ranking
+    successors: Successors
+    application: Application | None = None
+    clock: Callable[[], float] = time.monotonic
+
+    def __post_init__(self) -> None:
         self._changes = ControlLoop(log)
-        if successors.readiness is not None:
-            successors.readiness.subscribe(self._changes.enqueue)
+        if self.successors.readiness is not None:
+            self.successors.readiness.subscribe(self._changes.enqueue)
         self._target: MemberId | None = None
         self._target_since = 0.0
         self._failed_transfers = 0
@@ -127,7 +123,7 @@ class PreferenceWatch:
     async def run(self) -> None:
         """Call `reconcile` and `update_zones` periodically until cancelled. A change calls `update_zones` at once."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(watch_serving_role(self._node, None, self._changes.enqueue))
+            tasks.create_task(watch_serving_role(self.node, None, self._changes.enqueue))
             tasks.create_task(self._keep_updating_zones())
             while True:
                 await self.reconcile()
@@ -144,39 +140,39 @@ class PreferenceWatch:
 
         Any handover needs them, and must not wait for the Kubernetes API.
         """
-        leadership = self._node.leadership()
+        leadership = self.node.leadership()
         if leadership.role != "leader":
             return
-        readiness = self._successors.readiness
+        readiness = self.successors.readiness
         members = frozenset(
             (each.name, each.connected, readiness and readiness.health(each.name))
-            for each in self._node.members.statuses()
+            for each in self.node.members.statuses()
         )
-        status = self._node.status()
-        await self._ranking.read_zones(status.member, status.connected, (leadership.term, members), self._clock())
+        status = self.node.status()
+        await self.ranking.read_zones(status.member, status.connected, (leadership.term, members), self.clock())
 
     async def reconcile(self) -> None:
-        target, now = await self._find_target(), self._clock()
+        target, now = await self._find_target(), self.clock()
         if target != self._target:
             self._target, self._target_since, self._failed_transfers = target, now, 0
         is_due = target is not None and now - self._target_since >= stable_time(
-            target, self._failed_transfers, self._node.failovers(), time.time()
+            target, self._failed_transfers, self.node.failovers(), time.time()
         )
         self.due = target if is_due else None
 
     def postpone(self, target: MemberId) -> None:
         """Record that a transfer to `target` is about to start. If this member keeps leading, it has failed."""
         if target == self.due:
-            self.due, self._target_since = None, self._clock()
+            self.due, self._target_since = None, self.clock()
             self._failed_transfers += 1
 
     async def _find_target(self) -> MemberId | None:
-        status = self._node.status()
-        if not isinstance(serving_role(self._node, self._application), Leading) or self._node.state.paused is not None:
+        status = self.node.status()
+        if not isinstance(serving_role(self.node, self.application), Leading) or self.node.state.paused is not None:
             return None
-        own_rank = self._ranking.rank(status.member)
-        if all(peer.preference <= own_rank for peer in self._successors.peers({})):
+        own_rank = self.ranking.rank(status.member)
+        if all(peer.preference <= own_rank for peer in self.successors.peers({})):
             return None
-        peers = self._successors.peers(await self._successors.ask(LONG_WAIT_S))
+        peers = self.successors.peers(await self.successors.ask(LONG_WAIT_S))
         best = choose_successor((peer for peer in peers if peer.preference > own_rank), TransferCause.PREFERENCE)
         return None if best is None else best.name

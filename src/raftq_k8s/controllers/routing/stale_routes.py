@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 
 from raftq_k8s.controllers.context import Context
@@ -43,41 +44,26 @@ def setup(context: Context) -> None:
     context.manager.add("stale-routes", StaleRoutes(context.node, is_routed_here, context.reconnect_clients))
 
 
+@dataclass(eq=False)
 class StaleRoutes:
-    def __init__(
-        self,
-        node: Raftq,
-        is_routed_here: Callable[[], Awaitable[bool]],
-        reconnect_clients: Callable[[float], None],
-        sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
-    ) -> None:
-        """Create a controller that asks HTTP clients to reconnect if a Service sent them to a former leader.
-
-        `is_routed_here` returns whether the Service `NAME-leader` or `NAME-leader-direct` routes to this pod. It raises
-        `KubeError` if it cannot tell. `reconnect_clients(seconds)` asks the current HTTP clients to reconnect, and also
-        those that connect within the next `seconds`.
-        """
-        self._node = node
-        self._is_routed_here = is_routed_here
-        self._reconnect_clients = reconnect_clients
-        self._sleep = sleep
+    node: Raftq
+    is_routed_here: Callable[[], Awaitable[bool]]
+    """Returns whether either Service routes to this pod. It raises `KubeError` if it cannot tell."""
+    reconnect_clients: Callable[[float], None]
+    """See `Context.reconnect_clients`."""
+    sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
 
     async def run(self) -> None:
-        """Ask HTTP clients to reconnect if a Service wrongly routed them to this pod, which is no longer the leader.
-
-        This runs until it is cancelled.
-
-        The Services are checked at startup and after each loss of leadership.
-        """
-        leadership = self._node.leadership()
+        """Check the Services at startup and after each loss of leadership, until cancelled."""
+        leadership = self.node.leadership()
         with contextlib.suppress(NotStarted):
             while True:
                 await self._follow_routes()  # runs at startup too, because an earlier process in this pod may have led
                 while leadership.role != "leader":
-                    leadership = await self._node.next_leadership(leadership)
+                    leadership = await self.node.next_leadership(leadership)
                 while leadership.role == "leader":
-                    leadership = await self._node.next_leadership(leadership)
-                await self._sleep(ROUTE_CHANGE_S)  # during this time, the HTTP API itself makes clients reconnect
+                    leadership = await self.node.next_leadership(leadership)
+                await self.sleep(ROUTE_CHANGE_S)  # during this time, the HTTP API itself makes clients reconnect
         await asyncio.Event().wait()  # the node has stopped
 
     async def _follow_routes(self) -> None:
@@ -87,20 +73,20 @@ class StaleRoutes:
         this member becomes the leader.
         """
         loop, settle_s = ControlLoop(log), 0.0
-        while self._node.leadership().role != "leader":
+        while self.node.leadership().role != "leader":
             longest_s = LAST_DELAY_S
             try:
-                if not await self._is_routed_here():
+                if not await self.is_routed_here():
                     if settle_s:
                         log.info(
                             "asking clients to reconnect: this pod is not the leader, and the Kubernetes Services "
                             "for the leader do not route to this pod"
                         )
-                        self._reconnect_clients(settle_s)
+                        self.reconnect_clients(settle_s)
                     return
                 settle_s = max(settle_s, ROUTE_CHANGE_S)
             except KubeError as error:
                 settle_s = PROXY_DELAY_S
                 if isinstance(error, KubeRejected):
                     longest_s = REJECTED_DELAY_S
-            await self._sleep(loop.retry_delay(FIRST_DELAY_S, longest_s))
+            await self.sleep(loop.retry_delay(FIRST_DELAY_S, longest_s))
