@@ -21,7 +21,7 @@ import msgspec
 
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.pod_model import pod_ordinal
-from raftq_k8s.kube.errors import KubeBusy, KubeError, KubeNotFound
+from raftq_k8s.kube.errors import KubeBusy, KubeError
 from raftq_k8s.kube.objects import StatefulSet
 from raftq_k8s.kube.resources import POD_METADATA, STATEFUL_SETS
 from raftq_k8s.kube.retry_delays import RetryDelays
@@ -108,19 +108,12 @@ class MemberController(Reconciler):
                     self._node.set_eligible(True)
                 while self._is_scaling(statefulset):  # noqa: ASYNC110 (no event to wait for)
                     await asyncio.sleep(_POLL_S)
-        except TimeoutError:
+        except (TimeoutError, KubeError) as error:
             log.warning(
                 "shutting down without confirming that any scale-down is complete: %s. If the StatefulSet was scaled "
                 "down, the leader will keep trying to remove the surplus members. It can remove them only while the "
                 "cluster has a quorum and is not paused",
-                waiting_for,
-            )
-        except KubeError as error:
-            log.warning(
-                "shutting down without confirming that any scale-down is complete: %s. If the StatefulSet was scaled "
-                "down, the leader will keep trying to remove the surplus members. It can remove them only while the "
-                "cluster has a quorum and is not paused",
-                error,
+                error if isinstance(error, KubeError) else waiting_for,
             )
 
     def _is_scaling(self, statefulset: StatefulSet | None) -> bool:
@@ -139,7 +132,7 @@ class MemberController(Reconciler):
         missing = [member.name for member in self._node.members.statuses() if not member.connected]
         if not missing:
             return
-        statefulset = await self._read_statefulset()
+        statefulset = await self._client.find(STATEFUL_SETS, self._statefulset)
         for name in missing:
             if is_scaled_away(name, statefulset) and await self._is_pod_leaving(name):
                 log.info("removing member %s because a scale-down of the StatefulSet deleted its pod", name)
@@ -149,23 +142,12 @@ class MemberController(Reconciler):
         """Read the StatefulSet, retrying while the API responds with 429. Raises `KubeError` for other failures."""
         while True:
             try:
-                return await self._read_statefulset()
+                return await self._client.find(STATEFUL_SETS, self._statefulset)
             except KubeBusy as error:
                 self._loop.report("cannot check yet whether a scale-down removes this pod (will retry)", error)
                 await asyncio.sleep(max(self._timings.retry, error.retry_after_s))
 
-    async def _read_statefulset(self) -> StatefulSet | None:
-        try:
-            return await self._client.get(STATEFUL_SETS, self._statefulset)
-        except KubeNotFound:
-            return None
-
     async def _is_pod_leaving(self, name: MemberId) -> bool:
-        """Return whether the pod is gone or terminating.
-
-        As long as it is neither, a scale-down may still be undone.
-        """
-        try:
-            return (await self._client.get(POD_METADATA, name)).deletion_timestamp is not None
-        except KubeNotFound:
-            return True
+        """Return whether the pod is gone or terminating. As long as it is neither, a scale-down may still be undone."""
+        pod = await self._client.find(POD_METADATA, name)
+        return pod is None or pod.deletion_timestamp is not None

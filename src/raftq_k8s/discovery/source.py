@@ -20,9 +20,9 @@ import msgspec
 import pycares
 
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.util.certificate_names import CLUSTER_DOMAIN
 
 RESOLV_CONF = Path("/etc/resolv.conf")
-DEFAULT_CLUSTER_DOMAIN = "cluster.local"
 DEFAULT_RAFT_PORT = 7400
 
 QUERY_TIMEOUT_S = 0.4
@@ -99,7 +99,6 @@ class DnsSource:
         *,
         expected: Sequence[MemberId],
         domain: str,
-        port_name: str = "raft",
         port: int = DEFAULT_RAFT_PORT,
         nameservers: Sequence[str] | None = None,
     ) -> None:
@@ -109,7 +108,7 @@ class DnsSource:
         `nameservers` (each `host:port`) overrides the name servers in resolv.conf.
         """
         self._zone = f"{service}.{namespace}.svc.{domain}.".lower()
-        self._srv_name = f"_{port_name}._tcp.{self._zone}"
+        self._srv_name = f"_raft._tcp.{self._zone}"
         self._expected = tuple(expected)
         self._groups = frozenset(member.rpartition("-")[0] for member in expected)
         self._port = port
@@ -192,11 +191,9 @@ async def _query(resolver: aiodns.DNSResolver, name: str, kind: str) -> list[obj
         return QueryFailure(f"the DNS query for the {kind} records of {name} timed out after {QUERY_DEADLINE_S} s")
     except aiodns.error.DNSError as error:
         code, sentence = error.args
-        return (
-            []
-            if code in _NEGATIVE
-            else QueryFailure(f"the DNS query for the {kind} records of {name} failed: {sentence}")
-        )
+        if code in _NEGATIVE:
+            return []
+        return QueryFailure(f"the DNS query for the {kind} records of {name} failed: {sentence}")
     record_type = aiodns.query_type_map[kind]
     return [record.data for record in result.answer if record.type == record_type]
 
@@ -204,7 +201,7 @@ async def _query(resolver: aiodns.DNSResolver, name: str, kind: str) -> list[obj
 def cluster_domain(resolv_conf: str) -> str:
     """Return the Kubernetes cluster's DNS domain, given the text of a resolv.conf file.
 
-    Return `DEFAULT_CLUSTER_DOMAIN` if the search list has no entry of the form `svc.DOMAIN`.
+    Return `CLUSTER_DOMAIN` if the search list has no entry of the form `svc.DOMAIN`.
 
     The kubelet writes the search list as `NAMESPACE.svc.DOMAIN svc.DOMAIN DOMAIN`.
     """
@@ -215,15 +212,15 @@ def cluster_domain(resolv_conf: str) -> str:
     for domain in search_list:
         if found := re.fullmatch(r"svc\.(.+?)\.?", domain):
             return found[1]
-    return DEFAULT_CLUSTER_DOMAIN
+    return CLUSTER_DOMAIN
 
 
 def local_cluster_domain(path: Path = RESOLV_CONF) -> str:
     """Read the Kubernetes cluster's DNS domain from the resolv.conf file at `path`.
 
-    Return `DEFAULT_CLUSTER_DOMAIN` if the file is unreadable or does not contain the domain.
+    Return `CLUSTER_DOMAIN` if the file is unreadable or does not contain the domain.
     """
     try:
         return cluster_domain(path.read_text(errors="replace"))
     except OSError:
-        return DEFAULT_CLUSTER_DOMAIN
+        return CLUSTER_DOMAIN

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 import msgspec
 
 from raftq_k8s.kube import go_json
+from raftq_k8s.kube.errors import KubeNotFound
 from raftq_k8s.kube.objects import ObjectList, ObjectMeta, ResourceVersion, TokenKeys, Uid
 from raftq_k8s.kube.resources import ACCESS_REVIEWS, TOKEN_REVIEWS, Resource
 
@@ -54,6 +55,13 @@ class KubeApi(ABC):
     async def get(self, resource: Resource[_Model], name: str) -> _Model:
         request = KubeRequest("GET", resource.path(self.namespace, name), accept=_accept(resource))
         return await self.call(request, resource.decode)
+
+    async def find(self, resource: Resource[_Model], name: str) -> _Model | None:
+        """Read an object like `get`, but return `None` if it does not exist."""
+        try:
+            return await self.get(resource, name)
+        except KubeNotFound:
+            return None
 
     async def list(self, resource: Resource[_Model], *, labels: str = "", fields: str = "") -> tuple[_Model, ...]:
         """List the objects that match the label selector `labels` and the field selector `fields`."""

@@ -170,7 +170,8 @@ class BootstrapController:
             highest_term = NO_TERM
             holders = None
             if found.record is None:
-                highest_term = await self._highest_pod_term()
+                with contextlib.suppress(KubeRejected):
+                    highest_term = max((await self._read_pod_terms()).values(), default=NO_TERM)
             elif self._may_be_lost(found.record):
                 highest_term, holders = await self._survey(found)
             # Use the node's current proposal. During the requests above, a member may have left, or may have returned
@@ -196,12 +197,11 @@ class BootstrapController:
         """
         try:
             statefulset = await self._client.get(STATEFUL_SETS, self._pods.statefulset)
-            listed = await self._client.list(POD_METADATA, labels=self._pods.selector)
+            pods = await self._read_pod_terms()
         except KubeError as error:
             self._next_request_at = loop_time() + error.retry_after_s
             log.debug("cannot read the StatefulSet or its pods (will retry): %s", error)
             return NO_TERM, None
-        pods = {pod.name: pod.annotations.term for pod in map(self._pods.pod, listed) if pod.ours}
         return max(pods.values(), default=NO_TERM), possible_holders(found, statefulset, pods)
 
     async def _announce_replacement(self) -> None:
@@ -251,16 +251,9 @@ class BootstrapController:
         except (KubeNotFound, KubeForbidden):
             return None
 
-    async def _highest_pod_term(self) -> Term:
-        """Return the highest Raft term annotated on the agents' pods.
-
-        Return `NO_TERM` if no pod has a term, or if the Kubernetes API rejects the list request.
-        """
-        try:
-            pods = await self._client.list(POD_METADATA, labels=self._pods.selector)
-        except KubeRejected:
-            return NO_TERM
-        return max((pod.annotations.term for pod in map(self._pods.pod, pods) if pod.ours), default=NO_TERM)
+    async def _read_pod_terms(self) -> dict[MemberId, Term]:
+        listed = await self._client.list(POD_METADATA, labels=self._pods.selector)
+        return {pod.name: pod.annotations.term for pod in map(self._pods.pod, listed) if pod.ours}
 
     def _describe(self, error: KubeError) -> str:
         waiting = "no cluster can be bootstrapped"

@@ -31,7 +31,6 @@ from raftq_k8s.controllers.members import MemberController
 from raftq_k8s.controllers.pod_model import ObservedPod
 from raftq_k8s.controllers.pods.readiness import PodReadiness, WatchedPod
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.errors import KubeNotFound
 from raftq_k8s.kube.namespace_watch import CallInAgent, NamespaceWatch
 from raftq_k8s.kube.objects import ObjectMeta, Pod
 from raftq_k8s.kube.resources import POD_METADATA, PODS
@@ -145,10 +144,8 @@ class PodController:
 
     async def read(self, name: MemberId) -> ObservedPod | None:
         """Read one pod, or return `None` if it does not exist. Raises `KubeError`."""
-        try:
-            return self._observe(await self._client.get(POD_METADATA, name))
-        except KubeNotFound:
-            return None
+        metadata = await self._client.find(POD_METADATA, name)
+        return None if metadata is None else self._observe(metadata)
 
     async def patch(self, name: MemberId, patch: Mapping[str, Any]) -> ObservedPod:
         """Apply a merge patch to a pod, and return the result. Raises `KubeError`."""

@@ -45,7 +45,7 @@ from raftq_k8s.controllers.routing.slice_rules import (
     decide_route_write,
 )
 from raftq_k8s.controllers.routing.slices import REPAIR_S, OwnSlices, Slices
-from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid, KubeNotFound, KubeRejected
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid, KubeRejected
 from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, PodReference, Uid
 from raftq_k8s.kube.resources import POD_METADATA, of_services
 from raftq_k8s.kube.retry_delays import RetryDelays
@@ -312,7 +312,5 @@ class DirectRouteController(Reconciler):
         return [pod.uid for pod in pods if await self._is_absent(pod)]
 
     async def _is_absent(self, pod: PodReference) -> bool:
-        try:
-            return (await self._client.get(POD_METADATA, pod.name)).uid != pod.uid
-        except KubeNotFound:
-            return True
+        found = await self._client.find(POD_METADATA, pod.name)
+        return found is None or found.uid != pod.uid

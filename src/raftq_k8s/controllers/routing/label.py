@@ -241,7 +241,7 @@ class LabelController(Reconciler):
         role = self._current_role()
         if role != self._role:
             self._role = role
-            self._elected_at = asyncio.get_running_loop().time() if isinstance(role, Leading) else None
+            self._elected_at = loop_time() if isinstance(role, Leading) else None
             self._cancel_bridge_timer()
             if self._predecessor is not None and isinstance(role, Leading):
                 self._bridge_timer = asyncio.create_task(self._run_bridge_timer(self._predecessor))
@@ -284,7 +284,16 @@ class LabelController(Reconciler):
         return "the role labels of the pods need no further changes from this member"
 
     def describe_failure(self, error: KubeError) -> str:
-        return _describe(error)
+        match error:
+            case KubeForbidden():
+                return (
+                    "the Kubernetes API refused a request to read or label the pods (403). If an RBAC permission is "
+                    f"missing, {log_markers.ROLE_MISSING} of the chart to this pod's ServiceAccount"
+                )
+            case KubeInvalid():
+                return "the Kubernetes API rejected a request to update the leader label"
+            case _:
+                return "cannot check or update the leader label, because a Kubernetes API request failed (will retry)"
 
     async def _update_labels(self, *, refresh: bool) -> _Outcome:
         """Update the pods' role labels to match this member's role. With `refresh`, list the pods first."""
@@ -385,7 +394,7 @@ class LabelController(Reconciler):
                     if not self._removal():
                         return
                 except KubeError as error:
-                    self._loop.report(_describe(error), error)
+                    self._loop.report(self.describe_failure(error), error)
                     if isinstance(error, KubeRejected):
                         return
                 failures += 1
@@ -412,7 +421,7 @@ class LabelController(Reconciler):
         return isinstance(self._role, Leading) and (pod.role, pod.annotations) != (known.role, known.annotations)
 
     async def _list_pods(self, role: Leading | NotLeading) -> None:
-        self._listed_at = asyncio.get_running_loop().time()
+        self._listed_at = loop_time()
         leadership = self._node.leadership()
         listed = await self._pod_controller.list()
         self.state.listed(listed, role, leadership.term if leadership.leader is not None else None)
@@ -487,7 +496,7 @@ class LabelController(Reconciler):
         if self._elected_at is None or not isinstance(pod, ObservedPod):
             return
         if (pod.role, pod.annotations) == (LEADER, LeaderAnnotations.by(role)):
-            self.lag.observe(asyncio.get_running_loop().time() - self._elected_at)
+            self.lag.observe(loop_time() - self._elected_at)
             self._elected_at = None
             self._endpoint_check.labelled(role.term, pod.uid)
 
@@ -526,16 +535,3 @@ class LabelController(Reconciler):
             )
         if decision.blocked_by is not None:
             self._loop.report("cannot label this pod as leader", decision.blocked_by)
-
-
-def _describe(error: KubeError) -> str:
-    match error:
-        case KubeForbidden():
-            return (
-                "the Kubernetes API refused a request to read or label the pods (403). If an RBAC permission is "
-                f"missing, {log_markers.ROLE_MISSING} of the chart to this pod's ServiceAccount"
-            )
-        case KubeInvalid():
-            return "the Kubernetes API rejected a request to update the leader label"
-        case _:
-            return "cannot check or update the leader label, because a Kubernetes API request failed (will retry)"
