@@ -117,10 +117,7 @@ class MemberController(Reconciler):
             )
 
     def _is_scaling(self, statefulset: StatefulSet | None) -> bool:
-        """Return whether this member should delay its exit because a scale-down is still in progress.
-
-        A departing member waits for its own removal. A remaining member waits while departing members are connected.
-        """
+        """Return whether a scale-down still needs this member to run, as `complete_scaling` describes."""
         if is_scaled_away(self._member, statefulset):
             return self._node.status().fenced is None  # until it is fenced, its removal may be uncommitted
         connected = [member.name for member in self._node.members.statuses() if member.connected]

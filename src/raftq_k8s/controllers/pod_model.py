@@ -41,9 +41,7 @@ class LeaderAnnotations(msgspec.Struct, frozen=True):
 
     @classmethod
     def before(cls, leader: Leading) -> "LeaderAnnotations":
-        """Return the annotations that the leader of the preceding term would write: the same cluster ID, and the term
-        minus 1.
-        """
+        """Return the annotations that this cluster's leader of the preceding term would write."""
         return cls(Term(leader.term - 1), leader.cluster)
 
     def encode(self) -> dict[str, str | None]:

@@ -199,9 +199,7 @@ async def _query(resolver: aiodns.DNSResolver, name: str, kind: str) -> list[obj
 
 
 def cluster_domain(resolv_conf: str) -> str:
-    """Return the Kubernetes cluster's DNS domain, given the text of a resolv.conf file.
-
-    Return `CLUSTER_DOMAIN` if the search list has no entry of the form `svc.DOMAIN`.
+    """Return the Kubernetes cluster's DNS domain from the text of a resolv.conf file, or else `CLUSTER_DOMAIN`.
 
     The kubelet writes the search list as `NAMESPACE.svc.DOMAIN svc.DOMAIN DOMAIN`.
     """
@@ -216,10 +214,7 @@ def cluster_domain(resolv_conf: str) -> str:
 
 
 def local_cluster_domain(path: Path = RESOLV_CONF) -> str:
-    """Read the Kubernetes cluster's DNS domain from the resolv.conf file at `path`.
-
-    Return `CLUSTER_DOMAIN` if the file is unreadable or does not contain the domain.
-    """
+    """Apply `cluster_domain` to the file at `path`. Return `CLUSTER_DOMAIN` if the file is unreadable."""
     try:
         return cluster_domain(path.read_text(errors="replace"))
     except OSError:

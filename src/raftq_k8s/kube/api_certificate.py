@@ -19,9 +19,7 @@ TlsOption: TypeAlias = ssl.SSLContext | bool
 
 
 def api_tls(url: str, authority: Path | None) -> ReloadingFile[TlsOption]:
-    """Return the TLS settings for the API server at `url`.
-
-    `authority` is the file with the CA certificates. The settings are reloaded when that file changes.
+    """Return the TLS settings for the API server at `url`, which are reloaded when the CA file `authority` changes.
 
     If `authority` is `None`, the CA certificates of the operating system are trusted.
     """

@@ -79,9 +79,6 @@ _ERRORS_BY_STATUS: dict[int, type[KubeError]] = {
     410: KubeExpired,
     429: KubeBusy,
 }
-"""Exception types by HTTP status. An unlisted 4xx status raises `KubeInvalid`, and any other unlisted error status
-raises `KubeUnreachable`.
-"""
 
 
 def error_for_status(status: int, message: str) -> KubeError:

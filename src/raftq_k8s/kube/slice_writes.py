@@ -58,11 +58,7 @@ class CreateSlice(msgspec.Struct, frozen=True):
 
 
 class WriteSlice(msgspec.Struct, frozen=True):
-    """A conditional write that replaces the endpoints of an EndpointSlice.
-
-    `on` is the slice as it was last read. The write has no effect if the slice has changed since then. Fields that are
-    `None` are left unchanged.
-    """
+    """A conditional write (rule 1) that replaces the endpoints of `on`. Fields that are `None` are left unchanged."""
 
     on: EndpointSlice
     endpoints: tuple[Endpoint, ...]

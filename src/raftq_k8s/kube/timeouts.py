@@ -36,10 +36,7 @@ LONGEST_LIMIT_S: Final = 15.0
 LONGEST_RETRY_AFTER_S: Final = 10.0
 
 RequestKey: TypeAlias = tuple[str, ...]
-"""Identifies a Kubernetes API request by its method, URL and query values.
-
-When a request times out, the next request with the same key gets a longer timeout.
-"""
+"""Identifies a request by its method, URL and query values (rule 2)."""
 
 
 def request_key(method: str, url: str, query: Mapping[str, str] | None) -> RequestKey:
@@ -82,12 +79,7 @@ class TimeLimits:
         del self._timeouts[request]
 
     def start_again(self) -> None:
-        """Reset all request timeouts to the initial value, which is 2 seconds by default.
-
-        Requests that are already in flight get at most that long to finish.
-
-        Call this when the member's role changes.
-        """
+        """Reset all timeouts, and limit the requests in flight. Call this when the member's role changes (rule 3)."""
         self._timeouts.clear()
         latest = loop_time() + self._first_s
         for timeout in self._running:

@@ -1,7 +1,7 @@
 """The requests that raftq sends to the Kubernetes API, for any kind of object.
 
 `KubeApi` builds each request and decodes its response. Its two subclasses send the requests: `client.py` for the agent
-in a pod, and `remote/client.py` for the CLI with a kubeconfig. Every method raises a `KubeError` on failure.
+in a pod, and `cli/kubeconfig/client.py` for the CLI. Every method raises a `KubeError` on failure.
 
 Reads are sent without `resourceVersion`, so the API answers them from its latest state, not from a cache.
 """

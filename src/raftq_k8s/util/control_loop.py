@@ -16,10 +16,7 @@ _log = logging.getLogger(__name__)
 
 
 def backoff(failures: int, first: float, maximum: float) -> float:
-    """Return the retry delay after `failures` consecutive failures.
-
-    The delay is `first` after one failure. It doubles with each further failure, up to `maximum`.
-    """
+    """Return the retry delay, which is `first` after one failure and doubles with each further one up to `maximum`."""
     return min(maximum, first * 2.0 ** min(failures - 1, 16))
 
 
@@ -64,10 +61,7 @@ class ControlLoop:
             self._waiter.set_result(None)
 
     def retry_delay(self, first_s: float, maximum_s: float) -> float:
-        """Count a failure, and return the seconds to wait before retrying.
-
-        The delay starts at `first_s` and doubles up to `maximum_s`. It is then reduced by a random amount of up to 25%.
-        """
+        """Count a failure, and return the seconds to wait: the `backoff`, reduced by a random amount of up to 25%."""
         self._failures += 1
         return backoff(self._failures, first_s, maximum_s) * random.uniform(0.75, 1.0)
 
@@ -85,10 +79,7 @@ class ControlLoop:
             self._log.warning("%s%s", problem, "" if detail is None else f": {detail}")
 
     def resolved(self, message: str | None = None, *, source: str = "") -> None:
-        """Mark the problem last passed to `report` as resolved. If there was an unresolved problem, log `message`.
-
-        Problems are tracked separately for each value of `source`.
-        """
+        """Mark the problem that was last reported for `source` as resolved. If there was one, log `message`."""
         if self._problems.pop(source, None) is not None and message is not None:
             self._log.info("%s", message)
 

@@ -24,10 +24,7 @@ class UnusableFile(Exception):
 
 @dataclass(eq=False)
 class ReloadingFile(Generic[_T]):
-    """A value that is loaded from files when it is first used, and reloaded when one of them changes.
-
-    If the files become unusable, `get` raises `UnusableFile`, whereas `get_last_valid` returns the previous value.
-    """
+    """A value that is loaded from files when it is first used, and reloaded when one of them changes."""
 
     description: str
     """Identifies the value in log messages, for example "member certificate"."""
@@ -54,20 +51,16 @@ class ReloadingFile(Generic[_T]):
         self._logged_error: str | None = None
 
     def get(self) -> _T:
-        """Return the value loaded from the files, and reload it first if the files have changed.
-
-        Raises `UnusableFile` if the files cannot be loaded.
-        """
+        """Return the value, and reload it first if the files have changed. Raises `UnusableFile` if that fails."""
         self._refresh()
         if self._error is not None or self._value is None:
             raise UnusableFile(self._error)
         return self._value[0]
 
     def get_last_valid(self) -> _T:
-        """Return the last valid value loaded from the files. If the files have changed, try to reload them first.
+        """Like `get`, but if the changed files are unusable, log the error once and return the previous value.
 
-        If the changed files are unusable, log the error once and return the previous value. Raises `UnusableFile` if no
-        load has succeeded yet.
+        Raises `UnusableFile` if no load has succeeded yet.
         """
         self._refresh()
         if self._value is None:

@@ -72,11 +72,10 @@ class BootstrapTimings(msgspec.Struct, frozen=True):
     poll: float = 0.2
     """Interval between checks of the local Raft node's state. It applies until the node belongs to a cluster."""
     upkeep: float = 1.0
-    """Seconds between checks of whether the bootstrap ConfigMap needs an update because the local Raft node has
-    changed.
+    """Interval between checks of whether the node, once it has a cluster, has a change for the ConfigMap.
 
-    The checks start once the node belongs to a cluster. A change is written only after two consecutive checks have
-    shown it. This delay lets a new leader update the routing first. It does not apply beside another cluster.
+    A change is written only after two consecutive checks have shown it. This delay lets a new leader update the routing
+    first. It does not apply beside another cluster.
     """
     lookup: float = 2.0
     """Interval between reads of the ConfigMap while the node belongs to no cluster, or to a replaced one."""
@@ -110,8 +109,7 @@ class BootstrapController:
         self._timings = timings
         self._loop = ControlLoop(log)
         self._next_request_at = float("-inf")
-        """The earliest event loop time for the next Kubernetes API request, according to the last `Retry-After` header.
-        """
+        """The earliest event loop time for the next request, according to the last `Retry-After` header."""
         self._listeners: list[Callable[[], object]] = []
 
     def subscribe_to_missing_record(self, listener: Callable[[], object]) -> None:
@@ -128,19 +126,13 @@ class BootstrapController:
                 self._replacement_watch.observe(parse_config_map(await self._client.get(CONFIG_MAPS, self._name)))
 
     async def run(self) -> None:
-        """Help the local Raft node to create or find its cluster.
-
-        Then keep the bootstrap ConfigMap up to date until cancelled.
-        """
+        """Help the local Raft node to create or find its cluster, and then keep the ConfigMap up to date."""
         await self._bootstrap()
         await self._announce_replacement()
         await self._maintain()
 
     async def _bootstrap(self) -> None:
-        """Poll the bootstrap ConfigMap, and pass each result to the local Raft node.
-
-        Return when the node has a cluster.
-        """
+        """Poll the ConfigMap, and pass each result to the local Raft node, until that node has a cluster."""
         proposed: BootstrapRecord | None = None
         next_lookup = loop_time()
         while self._node.bootstrap_record is None:
@@ -240,11 +232,9 @@ class BootstrapController:
         return parse_config_map(found)
 
     async def _read_legacy(self) -> ConfigMap | None:
-        """Read the legacy bootstrap ConfigMap `NAME-birth`. Return `None` if it is missing or access is denied.
+        """Read the legacy ConfigMap `NAME-birth`. Return `None` if it is missing or access is denied.
 
-        Only the first 0.1.0 release created it.
-
-        An installation that never ran that version has neither the ConfigMap nor the RBAC permission to read it.
+        An installation that never ran 0.1.0 has neither the ConfigMap nor the RBAC permission to read it.
         """
         try:
             return await self._client.get(CONFIG_MAPS, self._legacy_name)

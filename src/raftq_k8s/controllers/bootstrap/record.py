@@ -47,10 +47,7 @@ from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.types import MAX_TERM_JUMP, NO_TERM, ClusterId, Incarnation, MemberId, Term
 
 MAX_PREVIOUS_CLUSTERS: Final = 16
-"""Maximum number of previous cluster IDs in the bootstrap ConfigMap. Each recovery adds one.
-
-They are stored in the key `recovered-from`, and the oldest are dropped first.
-"""
+"""Maximum number of IDs in the key `recovered-from`. Each recovery adds one, and the oldest are dropped first."""
 
 _CLUSTER: Final = "cluster"
 _RECORD: Final = "record"
@@ -324,10 +321,7 @@ def earlier_record_patch(found: ConfigMap, earlier: ConfigMap) -> dict[str, Any]
 
 
 def record_patch(write: RecordWrite) -> dict[str, Any]:
-    """Return the merge patch (RFC 7396) for `write`.
-
-    The patch takes effect only if the ConfigMap still has the uid and resourceVersion of `write.on`.
-    """
+    """Return the merge patch (RFC 7396) for `write`, with the conditions of rule 1."""
     record = write.record
     members = _RecordData({member.name: member.incarnation for member in record.members}, record.first_term)
     return {

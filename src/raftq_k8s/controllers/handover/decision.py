@@ -63,12 +63,7 @@ Failed probes take up to 30 seconds to show by default. The value must be at lea
 settled leaders could follow each other faster than the back-off allows.
 """
 STARTUP_S: Final = 10.0
-"""Grace period, in seconds, for a newly started leader's pod to become Ready.
-
-During this period, a pod that has not been Ready yet causes no leadership handover.
-
-The value is the default period of a Kubernetes readiness probe.
-"""
+"""Seconds for which a new member's first readiness probe may take (rule 3). This is the default period of a probe."""
 
 
 class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
@@ -235,11 +230,7 @@ def rests_on_closed_port(cause: TransferCause, leader: LeaderHealth) -> bool:
 
 
 def back_off_left_s(handover_ages_s: Iterable[float]) -> float:
-    """Return the remaining back-off, in seconds, before the next leadership handover. 0 means that no wait is needed.
-
-    `handover_ages_s` contains the seconds since each recent handover. The wait doubles with each repeated handover,
-    from `FIRST_BACK_OFF_S` up to `MAX_BACK_OFF_S` (rule 4).
-    """
+    """Return the seconds until the back-off of rule 4 ends, or 0, given the seconds since each recent handover."""
     repeats, previous_age_s, wait_s = 0, math.inf, 0.0
     for age_s in sorted(handover_ages_s, reverse=True):
         repeats = repeats + 1 if previous_age_s - age_s < wait_s + SETTLED_S else 1

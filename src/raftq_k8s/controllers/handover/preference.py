@@ -39,11 +39,7 @@ log = logging.getLogger(__name__)
 
 
 def stable_time(target: MemberId, failed_transfers: int, failovers: Sequence[Failover], time_s: float) -> float:
-    """Return how many seconds `target` must remain the preferred leader before leadership is transferred to it.
-
-    The time is 60 seconds, and grows if transfers to `target` failed or if it repeatedly lost leadership within the
-    last hour. `time_s` is the current time in seconds since the epoch.
-    """
+    """Return the seconds for which `target` must stay preferred (see above). `time_s` is seconds since the epoch."""
     losses = sum(failover.from_ == target and time_s - failover.at < _HOUR_S for failover in failovers)
     return _STABLE_S * 2.0 ** min(max(0, losses - 1) + failed_transfers, _MAX_DOUBLINGS)
 

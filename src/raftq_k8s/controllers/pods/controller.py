@@ -48,8 +48,6 @@ def setup(context: Context) -> None:
 
 
 class PodController:
-    """Watches, reads and patches the agents' pods, and passes what it learns to discovery and the other controllers."""
-
     def __init__(self, context: Context) -> None:
         self._pod_set = context.settings.pods
         self._client = context.client

@@ -62,10 +62,7 @@ class RouteTimings(RetryDelays, frozen=True):
 
     rejected_cap: float = 60.0
     leaderless: float = 5.0
-    """Seconds that a member waits for a new leader before it removes a stale address from the EndpointSlices.
-
-    A member removes only its own address or that of a deleted pod.
-    """
+    """Seconds without a leader after which a member removes its own address, or that of a deleted pod."""
     recheck: float = 6.0
     """Seconds to wait after a change of leader before reading the EndpointSlices again.
 
@@ -202,10 +199,7 @@ class DirectRouteController(Reconciler):
             self._loop.enqueue()
 
     def _role(self, absent: Iterable[Uid] = ()) -> RouteRole:
-        """Return what this member should do with the direct route, as a `Serving`, `Withholding` or `Following` state.
-
-        `absent` lists the pods that no longer exist.
-        """
+        """Return what this member should do with the direct route. `absent` lists the pods that no longer exist."""
         leading = self._routing_role.current()
         if isinstance(leading, Leading) and not self._releasing:
             promoted = self._application is None or self._application.promoted_in() == leading.term

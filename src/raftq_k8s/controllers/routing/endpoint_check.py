@@ -82,10 +82,7 @@ class EndpointCheck:
         self._labelled.put_nowait((term, uid))
 
     async def run(self) -> None:
-        """After each election of this member, create a Kubernetes Event and verify the Services' endpoints.
-
-        Run until cancelled.
-        """
+        """After each election of this member, create an Event and verify the Services' endpoints, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             while True:
                 term, uid = await self._labelled.get()

@@ -79,10 +79,7 @@ class LabelTimings(RetryDelays, frozen=True):
     release: float = 1.0
     """Seconds allowed at shutdown for removing the leader label from this pod (`release`)."""
     fence: float = 1.0
-    """Maximum seconds that a former leader waits for the new leader to remove the old leader label.
-
-    After that, the former leader removes the label from its pod itself.
-    """
+    """Maximum seconds that a former leader waits for its successor to remove its label, before it does so itself."""
 
 
 class _Outcome(Enum):
@@ -123,8 +120,7 @@ class LabelController(Reconciler):
         self._listed_at = 0.0
         """The time at which the pods were last listed, on the event loop's clock."""
         self._events: dict[MemberId, ObservedPod | None] = {}
-        """The pod states from unprocessed watch events, by pod name. A value of `None` means that the pod was deleted.
-        """
+        """The pods from unprocessed watch events, by name. A value of `None` means that the pod was deleted."""
         self._may_be_labelled = True
         """Whether this agent's pod may have the leader label, according to the latest API responses."""
         self._releasing = False
@@ -156,8 +152,7 @@ class LabelController(Reconciler):
         self.pending = False
         """Whether the pods' role labels still need to be checked or updated, for example after a change of leader."""
         self.labelled_leaders: int | None = None
-        """Number of pods with the leader label. It is `None` from a change of this member's role until the next count.
-        """
+        """Number of pods with the leader label, or `None` from a change of this member's role until the next count."""
         self.labelled: dict[MemberId, bool] = {}
         """Whether each pod had the leader label in its last watch event. On a follower, `state` may be older."""
         self.lag = Histogram(_LAG_BUCKETS_S)
@@ -175,9 +170,7 @@ class LabelController(Reconciler):
             )
 
     def leave_label_to_successor(self) -> None:
-        """Give the next leader time to remove this pod's leader label, instead of removing it immediately.
-
-        This member waits for up to `LabelTimings.fence` seconds.
+        """Give the next leader up to `LabelTimings.fence` seconds to remove this pod's leader label.
 
         The successor removes the old label and sets its own in quick succession, which minimizes the time without a
         labelled pod. That gap matters: a kube-proxy that syncs during it refuses connections for its whole
@@ -370,16 +363,11 @@ class LabelController(Reconciler):
             self._bridge_timer = None
 
     def _removal(self) -> tuple[label_rules.LabelWrite, ...]:
-        """Return the write that labels this agent's pod as a follower.
-
-        Return an empty tuple if the pod already has that label, or if its state is unknown.
-        """
+        """Return the write that labels this agent's pod as a follower, unless it has that label or is unknown."""
         return label_rules.decide_label_writes(self.state.pods, self.state.own, NotLeading()).writes
 
     async def _remove_own_label(self) -> None:
-        """Remove the leader label from this agent's pod, and retry on failure.
-
-        If the Kubernetes API rejects a request (`KubeRejected`), log the error and give up.
+        """Remove the leader label from this agent's pod. Retry on failure, unless the API has rejected a request.
 
         This ignores `Retry-After` and has no timeout, so the caller must limit the time.
         """
@@ -486,12 +474,7 @@ class LabelController(Reconciler):
         self.labelled_leaders = sum(isinstance(pod, ObservedPod) and pod.role == LEADER for pod in pods)
 
     def _report_election(self, role: Leading) -> None:
-        """Record how long this pod took to get the leader label after the election. Then notify `EndpointCheck`.
-
-        Do nothing if the pod does not have the label yet.
-
-        The delay is recorded once each time that this member starts to serve as the leader.
-        """
+        """Once this pod has the leader label after an election, record the delay and notify `EndpointCheck`."""
         pod = self.state.pods.get(self._member)
         if self._elected_at is None or not isinstance(pod, ObservedPod):
             return
@@ -505,10 +488,7 @@ class LabelController(Reconciler):
         return isinstance(role, Leading) and role.term == term
 
     async def _write_label_again(self) -> bool:
-        """Remove this pod's leader label. If this member is still the leader, set the label again.
-
-        Return whether the removal succeeded.
-        """
+        """Remove this pod's leader label, and set it again if this member leads. Return whether the removal worked."""
         async with self._lock:
             try:
                 await self._send(self._removal(), self._current_role())

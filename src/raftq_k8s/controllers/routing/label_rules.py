@@ -118,10 +118,7 @@ class OwnPod(msgspec.Struct, frozen=True):
 
 class LabelWritePurpose(StrEnum):
     SHOW_CLUSTER = "show-cluster"
-    """A write that replaces another cluster's ID in the annotations of the leader's own pod.
-
-    The leader must list the pods again afterwards.
-    """
+    """A write that replaces another cluster's ID on the leader's own pod (see *Two clusters* above)."""
     FENCE = "fence"
     PROVE_ABSENT = "prove-absent"
     LABEL_LEADER = "label-leader"
@@ -149,10 +146,7 @@ class LabelDecision(msgspec.Struct, frozen=True):
     The caller must then decide again, using the updated pods.
     """
     higher_term: Term | None = None
-    """The Raft term that this member must adopt because a newer leader has annotated a pod. Normally `None`.
-
-    Adopting the term makes this leader step down.
-    """
+    """The Raft term to adopt, which makes this leader step down, if a newer leader has annotated a pod (rule 2)."""
     blocked_by: str | None = None
     """The reason why this leader cannot label its pod, or `None` if nothing prevents it."""
     foreign_leaders: tuple[str, ...] = ()
@@ -160,9 +154,7 @@ class LabelDecision(msgspec.Struct, frozen=True):
 
 
 def list_counts(listed_after: LeaderAnnotations | None, own_pod: ObservedPod | AbsentPod | None, raft: Leading) -> bool:
-    """Return whether the cached list of pods is recent enough for this leader to write labels.
-
-    This implements the first part of rule 3.
+    """Return whether the cached list of pods is recent enough for this leader to write labels (rule 3).
 
     `listed_after` identifies a leader that had already been elected when the list was requested. A list from this
     leader's own term is always sufficient. A list from the preceding term is sufficient only while `own_pod` is still
@@ -269,9 +261,7 @@ class LabelState:
 
 
 def label_patch(write: LabelWrite, label_key: str) -> dict[str, Any]:
-    """Return the merge patch (RFC 7396) for a label write.
-
-    The patch takes effect only if the pod has not changed since it was read.
+    """Return the merge patch (RFC 7396) for a label write, with the conditions of rule 1.
 
     The patch also clears `managedFields`, because maintaining that field doubles the API server's time for a write.
     Only server-side apply needs the field, and the pods of a StatefulSet are not managed that way.
@@ -310,10 +300,7 @@ def _higher_term(observed: ObservedPods, raft: Leading) -> Term | None:
 
 
 def _why_pod_may_not_be_labelled(observed: ObservedPods, own: OwnPod | None) -> str | None:
-    """Return the reason why this agent must not label its own pod as the leader, or `None` if it may.
-
-    This implements rule 4.
-    """
+    """Return the reason why this agent must not label its own pod as the leader (rule 4), or `None` if it may."""
     if own is None:
         return "the agent has not read its own pod from the Kubernetes API yet"
     pod = observed.get(own.name)
@@ -332,9 +319,7 @@ def _show_cluster(observed: ObservedPods, own: OwnPod, raft: Leading) -> Iterato
 
 
 def _fences(observed: ObservedPods, own: OwnPod, raft: Leading) -> Iterator[LabelWrite]:
-    """Yield the writes that label the StatefulSet's other pods as followers. Each write also sets this leader's term.
-
-    This implements rule 3.
+    """Yield the writes that label the StatefulSet's other pods as followers and set this leader's term (rule 3).
 
     Pods that already have this label and term are skipped. For a voter whose pod was not found, yield a write that
     tests whether the pod exists.
@@ -356,9 +341,7 @@ def _fences(observed: ObservedPods, own: OwnPod, raft: Leading) -> Iterator[Labe
 
 
 def _can_wait(fence: LabelWrite, observed: ObservedPods, own: OwnPod, raft: Leading) -> bool:
-    """Return whether the leader may label its own pod before it sends `fence`, a write to a follower's pod.
-
-    Rule 3 gives the conditions.
+    """Return whether rule 3 lets the leader label its own pod before it sends `fence`, a write to a follower's pod.
 
     Once the leader's own pod is annotated with the new term, the result is `False`, so the postponed write is sent.
     """

@@ -11,9 +11,7 @@ from raftq_k8s.kube.slice_writes import is_managed_by_agents
 from raftq_k8s.raft.types import MemberId
 
 ROUTE_CHANGE_S = 5.0
-"""Seconds that a Service is assumed to need to switch to a new leader. Until then, new connections may still reach the
-previous leader.
-"""
+"""Seconds for which a Service is assumed to keep sending new connections to the previous leader."""
 
 
 class LeaderRoutes:

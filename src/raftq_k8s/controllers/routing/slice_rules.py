@@ -50,10 +50,7 @@ class Withholding(msgspec.Struct, frozen=True):
 
 
 class Following(msgspec.Struct, frozen=True):
-    """The state of a member that is not the leader.
-
-    Such a member can remove addresses from EndpointSlices, but never adds any.
-    """
+    """The state of a member that is not the leader, and therefore only removes addresses (rule 4)."""
 
     withdrawn: frozenset[Uid] = frozenset()
     """UIDs of the pods whose addresses this member should remove from the EndpointSlices.
@@ -66,10 +63,7 @@ RouteRole: TypeAlias = Serving | Withholding | Following
 
 
 class HigherTerm(msgspec.Struct, frozen=True):
-    """The decision that this leader must step down, because a newer leader has written the EndpointSlice.
-
-    `term` is the Raft term to which this member must advance.
-    """
+    """The decision to advance to `term` and step down, because a newer leader has written the slice (rule 2)."""
 
     term: Term
 
