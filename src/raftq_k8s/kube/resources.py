@@ -1,7 +1,7 @@
 """The kinds of Kubernetes object that raftq reads or writes: where the API serves each kind, and how to decode it."""
 
 from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 from urllib.parse import quote
 
 import msgspec
@@ -130,23 +130,20 @@ TOKEN_REVIEWS: Final = Resource(
 )
 
 # `raftq adopt` writes or compares the manifests of these kinds, so they have no model, which would drop fields.
-DEPLOYMENTS: Final[Resource[dict[str, Any]]] = Resource("apps/v1", "Deployment", "deployments", dict)
-REPLICA_SETS: Final[Resource[dict[str, Any]]] = Resource("apps/v1", "ReplicaSet", "replicasets", dict)
-AUTOSCALERS: Final[Resource[dict[str, Any]]] = Resource(
+_RawResource: TypeAlias = Resource[dict[str, Any]]
+DEPLOYMENTS: Final[_RawResource] = Resource("apps/v1", "Deployment", "deployments", dict)
+REPLICA_SETS: Final[_RawResource] = Resource("apps/v1", "ReplicaSet", "replicasets", dict)
+AUTOSCALERS: Final[_RawResource] = Resource(
     "autoscaling/v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers", dict
 )
-DISRUPTION_BUDGETS: Final[Resource[dict[str, Any]]] = Resource(
-    "policy/v1", "PodDisruptionBudget", "poddisruptionbudgets", dict
-)
-NODES: Final[Resource[dict[str, Any]]] = Resource("v1", "Node", "nodes", dict, is_namespaced=False)
+DISRUPTION_BUDGETS: Final[_RawResource] = Resource("policy/v1", "PodDisruptionBudget", "poddisruptionbudgets", dict)
+NODES: Final[_RawResource] = Resource("v1", "Node", "nodes", dict, is_namespaced=False)
 NODE_METADATA: Final = NODES.metadata
-QUOTAS: Final[Resource[dict[str, Any]]] = Resource("v1", "ResourceQuota", "resourcequotas", dict)
-INGRESSES: Final[Resource[dict[str, Any]]] = Resource("networking.k8s.io/v1", "Ingress", "ingresses", dict)
-HTTP_ROUTES: Final[Resource[dict[str, Any]]] = Resource("gateway.networking.k8s.io/v1", "HTTPRoute", "httproutes", dict)
-NETWORK_POLICIES: Final[Resource[dict[str, Any]]] = Resource(
-    "networking.k8s.io/v1", "NetworkPolicy", "networkpolicies", dict
-)
-DAEMON_SETS: Final[Resource[dict[str, Any]]] = Resource("apps/v1", "DaemonSet", "daemonsets", dict)
+QUOTAS: Final[_RawResource] = Resource("v1", "ResourceQuota", "resourcequotas", dict)
+INGRESSES: Final[_RawResource] = Resource("networking.k8s.io/v1", "Ingress", "ingresses", dict)
+HTTP_ROUTES: Final[_RawResource] = Resource("gateway.networking.k8s.io/v1", "HTTPRoute", "httproutes", dict)
+NETWORK_POLICIES: Final[_RawResource] = Resource("networking.k8s.io/v1", "NetworkPolicy", "networkpolicies", dict)
+DAEMON_SETS: Final[_RawResource] = Resource("apps/v1", "DaemonSet", "daemonsets", dict)
 
 
 def _path_segment(text: str) -> str:
