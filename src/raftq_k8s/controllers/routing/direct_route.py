@@ -105,6 +105,7 @@ class DirectRouteController(Reconciler):
         own: OwnRoute,
         ports: DirectPorts,
         bridged: BridgedPorts,
+        *,
         timings: RouteTimings = RouteTimings(),  # noqa: B008 (it is frozen)
     ) -> None:
         super().__init__(log, timings)

@@ -43,7 +43,7 @@ class Member:
         context = context_of_fakes(
             self.client, self.node, {RoutingRole: NoHold(self.node)}, {}, application=application
         )
-        self.controller = DirectRouteController(context, own, ports, BridgedPorts(), timings)
+        self.controller = DirectRouteController(context, own, ports, BridgedPorts(), timings=timings)
         self.task = asyncio.create_task(self.controller.run())
 
     async def lead(self, term):
