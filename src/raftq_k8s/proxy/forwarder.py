@@ -97,7 +97,7 @@ class _WaitingClient:
         """Whether one of the addresses in the last attempt was the proxy's own."""
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class Forwarder:
     port: int
     """The leader's port."""

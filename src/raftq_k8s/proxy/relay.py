@@ -45,7 +45,7 @@ class Owner(Protocol):
     def count_closed_for_memory(self) -> None: ...
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class _End:
     """The state of one of the two sockets."""
 

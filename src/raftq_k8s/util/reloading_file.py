@@ -22,7 +22,7 @@ class UnusableFile(Exception):
     """A file cannot be read or has invalid content. The message includes the path and the reason."""
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class ReloadingFile(Generic[_T]):
     """A value that is loaded from files when it is first used, and reloaded when one of them changes."""
 

@@ -69,7 +69,7 @@ class HealthCheck(Protocol):
     def unhealthy_for_s(self) -> float: ...
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class HandoverController:
     node: Raftq
     member: MemberId

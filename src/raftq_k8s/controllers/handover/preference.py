@@ -97,7 +97,7 @@ class Ranking:
                 self._reread_at = math.inf
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class PreferenceWatch:
     node: Raftq
     ranking: Ranking

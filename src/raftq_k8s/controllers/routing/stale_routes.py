@@ -44,7 +44,7 @@ def setup(context: Context) -> None:
     context.manager.add("stale-routes", StaleRoutes(context.node, is_routed_here, context.reconnect_clients))
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class StaleRoutes:
     node: Raftq
     is_routed_here: Callable[[], Awaitable[bool]]
