@@ -93,7 +93,7 @@ def setup(context: Context) -> None:
 
 
 class BootstrapController:
-    def __init__(self, context: Context, timings: BootstrapTimings = BootstrapTimings()) -> None:  # noqa: B008 (frozen)
+    def __init__(self, context: Context, *, timings: BootstrapTimings = BootstrapTimings()) -> None:  # noqa: B008 (it is frozen)
         self._settings = context.settings
         self._client = context.client
         self._node = context.node

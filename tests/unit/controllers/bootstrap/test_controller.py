@@ -122,7 +122,7 @@ class Controlled:
             replacement=self.watch,
         )
         self.metrics = context.manager.metrics["bootstrap"]
-        self.controller = BootstrapController(context, timings)
+        self.controller = BootstrapController(context, timings=timings)
         self.task: asyncio.Task[None] | None = None
 
     def _watched_pod(self, name: str) -> SimpleNamespace:

@@ -59,7 +59,7 @@ class Nodes:
                 join_recovered=lambda cluster: None,
                 replacement=ReplacementWatch(node),
             )
-            controller = BootstrapController(context, BootstrapTimings(poll=0.01, upkeep=0.01, lookup=0.05))
+            controller = BootstrapController(context, timings=BootstrapTimings(poll=0.01, upkeep=0.01, lookup=0.05))
             self._controllers.append((client, asyncio.create_task(controller.run())))
 
     async def stop(self) -> None:
