@@ -20,9 +20,11 @@ def notes(changelog: str, version: str) -> str:
     if not found or not found[1].strip():
         raise Refused(f"CHANGELOG.md has no entry for {version}: add a heading `## {version}` with its changes")
     lines: list[str] = []
+    is_code = False
     for line in found[1].strip().splitlines():
-        continues = line.strip() and not re.match(r"#|\||- ", line)
-        if continues and lines and lines[-1] and not re.match(r"#|\|", lines[-1]):
+        is_code ^= line.lstrip().startswith("```")
+        continues = line.strip() and not is_code and not re.match(r" *(#|\||- |\d+\. |```)", line)
+        if continues and lines and lines[-1] and not re.match(r" *(#|\||```)", lines[-1]):
             lines[-1] += f" {line.strip()}"
         else:
             lines.append(line)

@@ -38,6 +38,11 @@ def test_notes_are_those_of_the_version_with_paragraphs_in_one_line() -> None:
     assert notes(CHANGELOG, "0.3.0-rc1") == "- Nothing.\n"
 
 
+def test_steps_keep_their_lists_and_commands() -> None:
+    steps = "1. One.\n2. Two:\n\n    - This.\n    - That.\n\n    ```sh\n    kubectl get \\\n        pods\n    ls\n    ```\n"
+    assert notes(f"## 1.0.0\n{steps}", "1.0.0") == steps
+
+
 @pytest.mark.parametrize("version", ["0.2.0", "0.3", "0.3.0-rc"])
 def test_version_without_notes_is_refused(version: str) -> None:
     with pytest.raises(Refused, match=f"## {version}"):
