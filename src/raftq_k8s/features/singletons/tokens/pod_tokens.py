@@ -134,7 +134,7 @@ class PodTokens:
             raise InvalidPodToken(str(error)) from None
 
     def _find_key(self, key_id: str) -> Any:
-        """Return the parsed public key with this ID. Raises `InvalidPodToken` if it is unknown."""
+        """Return the public key with this ID as a `PyJWK`. Raises `InvalidPodToken` if it is unknown."""
         if key_id not in self._parsed_keys:
             if key_id not in self._keys.by_id:
                 self._keys.enqueue()
@@ -142,5 +142,5 @@ class PodTokens:
                     "the token's signing key is unknown or has not been fetched yet; check that this Kubernetes "
                     "cluster issued the token"
                 )
-            self._parsed_keys[key_id] = self._library.PyJWK.from_dict(self._keys.by_id[key_id]).key
+            self._parsed_keys[key_id] = self._library.PyJWK.from_dict(self._keys.by_id[key_id])
         return self._parsed_keys[key_id]

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+import warnings
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -57,6 +58,12 @@ async def test_token_names_the_pod(tokens):
     expected = PodIdentity("shop", "orders-a", "uid-a")
     assert await tokens.verify(signed()) == expected
     assert await tokens.verify(signed(CURVE, "curve", "ES256")) == expected
+
+
+@pytest.mark.parametrize("token", [signed(), signed(CURVE, "curve", "ES256")], ids=["RSA", "elliptic curve"])
+async def test_verification_uses_nothing_that_pyjwt_3_removes(tokens, token):
+    with warnings.catch_warnings(action="error", category=jwt.warnings.RemovedInPyjwt3Warning):
+        assert await tokens.verify(token) == ORDERS
 
 
 @pytest.mark.parametrize(
