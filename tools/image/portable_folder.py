@@ -18,6 +18,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from raftq_k8s.release import release
+
 PLACE = Path("/raftq")
 """The path at which the folder must be copied or mounted."""
 PROGRAMS = (
@@ -64,14 +66,24 @@ for name, module in sys.modules.items():
     if (file := getattr(module, "__file__", None)) and not name.startswith(("__main__", "_frozen", "_distutils")):
         print(name, file, sep="\\t")
 """
+_ONLY_RUN = (
+    f"raftq: the copy of raftq in {PLACE} has only the command `raftq run` (see {PLACE}/raftq run --help). For other "
+    "commands, use the raftq image or install raftq"
+)
 _SCRIPT = f"""\
 #!{PLACE}/bin/python3 -I
 import sys
 
 from raftq_k8s.cli.main import main
 
-sys.argv[0] = "raftq"
-main()
+if sys.argv[1:] == ["--version"]:
+    print({release()!r})
+elif sys.argv[1:2] == ["run"]:
+    sys.argv[0] = "raftq"
+    main()
+else:
+    print({_ONLY_RUN!r}, file=sys.stderr)
+    sys.exit(2)
 """
 
 

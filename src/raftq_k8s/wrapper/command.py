@@ -17,6 +17,7 @@ import signal
 import sys
 from collections.abc import Mapping, Sequence
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from typing import NoReturn
 
@@ -84,6 +85,9 @@ def main(arguments: Sequence[str]) -> int:
         candidacy = "pod" if _is_in_pod() else "machine"
     elif "--server" in options:
         controller = _sidecar_client_command(own)
+    elif find_spec("raftq_k8s.agent") is None:  # the image's folder `/raftq` has only the wrapper
+        hint = next(filter(None, (suggest(word, ("--election", "--server")) for word in own if word[:1] == "-")), "")
+        _Parser().error(f"--election or --server is required, because this copy of raftq has no agent{hint}")
     else:
         controller = [*_INTERPRETER, "-m", "raftq_k8s.cli.main", "agent", *own, "--application-watchdog"]
     return _become_watchdog(command, controller, container, variables, stop_signal, candidacy)

@@ -3,9 +3,14 @@
 import ast
 import codecs
 import json
+import os
+import sys
+from pathlib import Path
 
 import pytest
 
+from raftq_k8s.release import release
+from tests.support import processes
 from tests.support.paths import REPOSITORY
 from tools.image.portable_folder import LATER
 
@@ -32,3 +37,37 @@ def test_folder_has_the_modules_that_the_wrapper_imports_late():
     }
     missing = {name for name in late if name not in LATER and name.rpartition(".")[0] not in LATER}
     assert ("ssl" in late, missing) == (True, set())
+
+
+@pytest.fixture(scope="module")
+def raftq(tmp_path_factory):
+    """Return a function that runs the folder's `raftq`. It names the loader, because the folder is not at `/raftq`."""
+    folder = tmp_path_factory.mktemp("image") / "raftq"
+    variables = os.environ | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}  # for patchelf
+    processes.run([sys.executable, REPOSITORY / "tools/image/portable_folder.py", folder], env=variables, check=True)
+    loader = next(folder.glob("lib/ld-*"))
+    command = [loader, "--library-path", folder / "lib", folder / "bin/python3", "-I", folder / "bin/raftq"]
+    return lambda *words: processes.run([*command, *words], capture_output=True, text=True, check=False)
+
+
+@pytest.mark.slow
+def test_folder_prints_its_version(raftq):
+    done = raftq("--version")
+    assert (done.returncode, done.stdout, done.stderr) == (0, f"{release()}\n", "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        ((), "only the command `raftq run`"),
+        (("agent",), "only the command `raftq run`"),
+        (("run", "--electoin", "jobs", "--", "true"), "(did you mean --election?)"),
+        (("run", "--sever=http://127.0.0.1:1", "--", "true"), "(did you mean --server?)"),
+        (("run", "--", "true"), "--election or --server is required"),
+    ],
+)
+def test_folder_explains_in_one_line_that_it_lacks_the_agent_and_the_other_commands(raftq, words, advice):
+    done = raftq(*words)
+    assert (done.returncode, len(done.stderr.splitlines())) == (2, 1), done.stderr
+    assert advice in done.stderr
