@@ -43,7 +43,6 @@ _KEEPS_REPORT_MS = 600_000.0
 The time is long because without the report, a standby may have to wait for an operator. In a terminating pod, the
 kubelet usually kills the process much earlier.
 """
-_KEEP_IS_UNKNOWN = "the agents' version does not support --on-outage keep: upgrade the agents, or remove the option"
 _REPORTS_ON = (
     "the program has exited, but no agent has acknowledged the exit yet; retrying. If no attempt succeeds, run raftq "
     "elections release NAME to let a standby start. With a kubeconfig, run raftq --namespace AGENTS_NAMESPACE "
@@ -212,8 +211,7 @@ class RunCandidate:
     def _refused(self, request: ElectionRequest, error: ElectionRequestRefused) -> None:
         if self._schedule.settles_report(request, error.status, boottime()):
             return
-        is_unknown = self._state.keeps and "stops_within_ms" in str(error)
-        self._log_problem(_KEEP_IS_UNKNOWN if is_unknown else f"{error}; retrying")
+        self._log_problem(f"{error}; retrying")
         chance = urandom(1)[0] / 255
         self._schedule.refused(boottime(), error.retry_after_ms, chance, ends_round=self._agents.begins_round)
 

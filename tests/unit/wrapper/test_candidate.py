@@ -381,14 +381,6 @@ def test_next_agent_is_asked_at_once_after_a_refusal(scene):
     assert made.sent("join") == [0.0, 0.0, 0.0, 1000.0, 1000.0, 1000.0]
 
 
-def test_agents_that_do_not_know_the_option_are_named(scene, capsys):
-    made = scene(KEEPS_MS)
-    detail = "Expected `int` <= 60000 - at `$.stops_within_ms`; nothing was done"
-    made.agents.answers["join"] = ElectionRequestRefused(detail)
-    made.run(until=5000.0)
-    assert candidate._KEEP_IS_UNKNOWN in capsys.readouterr().err
-
-
 def test_refused_standby_waits_as_long_as_it_is_told_plus_a_random_time(scene):
     made = scene()
     made.agents.size = 3
