@@ -97,7 +97,7 @@ class AgentChoice:
         return self._asks_server or cluster == self.cluster
 
     def learn(self, now: float, cluster: str | None, members: Sequence[Address], *, is_success: bool) -> None:
-        """Record an accepted response. Unless it is a success, call `fail` or `stay` next."""
+        """Record an accepted response. Unless it is a success, call `fail` or `restart_round` next."""
         if members:
             self.members = tuple(members)
         if cluster is not None and cluster != self.cluster:  # an agent that is still starting names no cluster
@@ -110,7 +110,7 @@ class AgentChoice:
             self._is_checking = False
         self._timed_out_at.pop(self.address, None)
         if is_success:
-            self._begin_round()
+            self.restart_round()
 
     def reject(self, cluster: str | None) -> None:
         """Record a response that was not accepted. Call `fail` next.
@@ -150,13 +150,10 @@ class AgentChoice:
         if AgentFailure.TIMEOUT in failures and AgentFailure.DECLINED in failures:
             left = [each for each in left if each not in self._timed_out_at]
         if not left:
-            self._begin_round()
+            self.restart_round()
         self.address = self.server if may_be_behind_mesh and failed not in self.given else (left or addresses)[0]
 
-    def stay(self) -> None:
-        """Begin a new round at the same address, after a refusal that any other agent would repeat."""
-        self._begin_round()
-
-    def _begin_round(self) -> None:
+    def restart_round(self) -> None:
+        """Begin a new round at the current address."""
         self._failures.clear()
         self._hints.clear()

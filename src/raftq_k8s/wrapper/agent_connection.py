@@ -5,12 +5,9 @@ import selectors
 import socket
 import time
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from raftq_k8s.wrapper.http_messages import Response, encode_request, parse_response
-
-if TYPE_CHECKING:
-    from raftq_k8s.wrapper.agent_tls import AgentTls
 
 Selector: type[selectors.BaseSelector] = getattr(selectors, "PollSelector", selectors.SelectSelector)
 """Waits for sockets. Unlike `select`, `poll` works above 1,024 open files, and unlike `epoll`, it opens no file."""
@@ -26,7 +23,7 @@ class Tls(Protocol):
         """Do the handshake, and verify that the certificate has `name`. Raise `TlsFailed` or `TimeoutError`."""
 
 
-def load_tls(ca_file: str | None) -> "AgentTls":
+def load_tls(ca_file: str | None) -> Tls:
     """Return the TLS settings for an `https` server. Raise `ValueError` if this Python does not support TLS.
 
     OpenSSL is loaded only now, because it needs several megabytes.

@@ -310,7 +310,7 @@ class AgentsClient:
         reason = _describe_refusal(answer, response.status, self._remedies)
         if self._action == "join" and response.status in _NO_ROOM:
             self.drop()
-            self._choice.stay()
+            self._choice.restart_round()
             self._timeout.end_round(has_failed=False)
             return ElectionRequestRefused(reason, response.status, _retry_after_ms(response))
         self._fail(AgentFailure.DECLINED)

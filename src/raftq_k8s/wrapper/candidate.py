@@ -27,7 +27,7 @@ from raftq_k8s.wrapper.agent_connection import load_tls
 from raftq_k8s.wrapper.agents import AgentsClient, AgentUnavailable, ElectionRequestRefused
 from raftq_k8s.wrapper.container import container_of_watchdog, find_termination_log
 from raftq_k8s.wrapper.election_client import CandidateState, ElectionRequest
-from raftq_k8s.wrapper.health_record import Health
+from raftq_k8s.wrapper.health_record import Health, Verdict
 from raftq_k8s.wrapper.image_variables import variables_for_command
 from raftq_k8s.wrapper.pod_identity import describe_place, find_projected_token
 from raftq_k8s.wrapper.pod_readiness import PodReadiness
@@ -132,7 +132,7 @@ class RunCandidate:
     def _wait(self, now: float) -> None:
         """Wait for the next event and handle it: an agent's response, a watchdog message, a signal or a timeout."""
         if self._health is not None and not self._is_ending:
-            self._judge_health(self._health, now)
+            self._judge_health(self._health.verdict, now)
         if self._is_ending:
             self._change(lambda: self._state.end(now))
             if not self._state.may_run:
@@ -264,17 +264,17 @@ class RunCandidate:
         elif self._health is None and self._probes is not None and self._state.is_wanted:
             self._health = HealthWatch(self._probes, self._interrupt_wait, variables_for_command())
 
-    def _judge_health(self, watch: HealthWatch, now: float) -> None:
+    def _judge_health(self, verdict: Verdict, now: float) -> None:
         """Act on the latest results of the program's probes."""
-        if (reason := watch.reason) and reason != self._probe_failure:
-            state = "not ready yet" if watch.health in (Health.STARTING, Health.WAITING) else "failing a probe"
+        if (reason := verdict.reason) and reason != self._probe_failure:
+            state = "not ready yet" if verdict.health in (Health.STARTING, Health.WAITING) else "failing a probe"
             print(f"raftq run: the program is {state}: {reason}", file=sys.stderr, flush=True)
         self._probe_failure = reason
         if self._readiness is not None:
-            self._readiness.trial.observe(watch.health, now, is_failing=watch.is_failing)
+            self._readiness.trial.observe(verdict.health, now, is_failing=verdict.is_failing)
             self._readiness.publish()
         if not self._schedule.failed_rounds:
-            self._end_hanging_program(watch.problem)
+            self._end_hanging_program(verdict.problem)
 
     def _end_hanging_program(self, problem: str | None) -> None:
         """If the program's health check has failed (`problem`), begin to shut down with a non-zero exit code.

@@ -42,12 +42,15 @@ class Health(Enum):
 
 
 class Verdict(NamedTuple):
-    """What the probes say about a program. `HealthWatch` describes the fields."""
+    """What the probes say about a program."""
 
     health: Health
     reason: str = ""
+    """The latest failure of the probe that decides `health`. It is empty if that probe has passed since."""
     problem: str | None = None
+    """Why the program must be stopped, while its startup or liveness probe is at the failure threshold."""
     is_failing: bool = False
+    """Whether the liveness or readiness probe has failed and not passed since, even below its threshold."""
 
 
 class ProbeRecord:

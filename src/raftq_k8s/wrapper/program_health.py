@@ -9,7 +9,7 @@ from threading import Event, Lock, Thread
 from time import monotonic
 
 from raftq_k8s.wrapper import network_probe
-from raftq_k8s.wrapper.health_record import Health, HealthRecord, ProbeRecord
+from raftq_k8s.wrapper.health_record import HealthRecord, ProbeRecord
 from raftq_k8s.wrapper.probes import Exec, Failure, Probe, Probes
 
 
@@ -19,14 +19,14 @@ class HealthWatch:
     def __init__(self, probes: Probes, on_change: Callable[[], None], environment: Mapping[str, str]) -> None:
         """Start probing a program that has just started.
 
-        `on_change` is called from a background thread whenever one of the properties changes. `environment` has
-        the variables that the program gets in addition to those that it inherits. Exec probes get them too.
+        `on_change` is called from a background thread whenever `verdict` changes. `environment` has the variables
+        that the program gets in addition to those that it inherits. Exec probes get them too.
         """
         now = monotonic()
         self._on_change = on_change
         self._environment = dict(environment)
         self._record = HealthRecord(probes, now)
-        self._verdict = self._record.verdict(now)
+        self.verdict = self._record.verdict(now)
         self._running: list[ProbeRecord] = []
         """The probes whose threads have been started."""
         self._lock = Lock()
@@ -34,31 +34,6 @@ class HealthWatch:
         self._has_ended = Event()
         with self._lock:
             self._start_threads()
-
-    @property
-    def problem(self) -> str | None:
-        """Why the program must be stopped: its startup or liveness probe has reached the failure threshold.
-
-        The value is `None` until then, and again if the probe passes.
-        """
-        return self._verdict.problem
-
-    @property
-    def health(self) -> Health:
-        return self._verdict.health
-
-    @property
-    def reason(self) -> str:
-        """The latest failure of the probe that decides `health`, such as "its readiness probe failed: …".
-
-        The value is empty if that probe has not failed, or has passed since.
-        """
-        return self._verdict.reason
-
-    @property
-    def is_failing(self) -> bool:
-        """Whether the liveness or readiness probe has failed and not passed since, even below its threshold."""
-        return self._verdict.is_failing
 
     def end(self) -> None:
         """Stop probing, without waiting for an attempt that is in progress. The command of an exec probe is killed."""
@@ -99,7 +74,7 @@ class HealthWatch:
 
     def _publish(self) -> None:
         with self._lock:
-            previous, self._verdict = self._verdict, self._record.verdict(monotonic())
-            has_changed = self._verdict != previous
+            previous, self.verdict = self.verdict, self._record.verdict(monotonic())
+            has_changed = self.verdict != previous
         if has_changed:
             self._on_change()

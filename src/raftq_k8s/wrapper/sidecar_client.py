@@ -86,9 +86,12 @@ class ApplicationClient:
         self._request("PUT", key, json.dumps(report))
 
     def _request(self, method: str, key: str, body: str) -> dict[str, Any]:
+        headers = {"Content-Type": "application/json", PROGRAM_HEADER: json.dumps({"key": key, **self._place})}
         try:
-            headers = {"Content-Type": "application/json", PROGRAM_HEADER: json.dumps({"key": key, **self._place})}
-            headers |= RELEASE | _authorization(self._token_file)
+            headers |= RELEASE | authorization(self._token_file)
+        except ValueError as error:  # the token file cannot be read
+            raise LocalAgentUnavailable(str(error)) from error
+        try:
             response = self._exchange(method, headers, body)
             try:
                 content = dict(json.loads(response.body))
@@ -126,14 +129,6 @@ class ApplicationClient:
         with contextlib.closing(AgentConnection(connected, address, _TIMEOUT_S, self._tls, self._host)) as connection:
             connection.send(method, "/v1/application", headers, body)
             return connection.receive()
-
-
-def _authorization(token_file: Path | None) -> dict[str, str]:
-    """Return the `Authorization` header, if any. Raise `LocalAgentUnavailable` if the token file cannot be read."""
-    try:
-        return authorization(token_file)
-    except ValueError as error:
-        raise LocalAgentUnavailable(str(error)) from error
 
 
 class SidecarClient:
@@ -211,8 +206,8 @@ class SidecarClient:
             self._wanted = self._may_run = True
         self._kill_at = asked_at + state["lease_left_ms"]
         environment = {"RAFTQ_ROLE": "leader", "RAFTQ_TERM": str(self._term), "RAFTQ_LEADER": state["holder"] or ""}
-        environment = variables_for_command() | environment
-        self._watchdog.order_run(self._start, asked_at + state["renew_deadline_ms"], self._kill_at, environment)
+        deadlines = {"terminate_at": asked_at + state["renew_deadline_ms"], "kill_at": self._kill_at}
+        self._watchdog.send({"start": self._start, **deadlines, "environment": variables_for_command() | environment})
         if self._runs and state["state"] == "starting":
             self._agent.report(self._key, state="promoted", term=self._term)
 
@@ -220,7 +215,7 @@ class SidecarClient:
         self._wanted = False
         if self._may_run:
             self._stops += 1
-            self._watchdog.order_stop(self._stops, self._kill_at)
+            self._watchdog.send({"start": 0, "stop": self._stops, "kill_at": self._kill_at})
 
     def _ended(self) -> None:
         """Record the program's exit, and try to report it to the agent.

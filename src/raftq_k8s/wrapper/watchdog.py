@@ -36,7 +36,6 @@ Orders and reports are JSON objects, one per packet on a socket pair. Times are 
 
 import contextlib
 import json
-import math
 import os
 import select
 import signal
@@ -193,17 +192,8 @@ class Watchdog:
                 self._state.lose_controller(boottime())
 
     def _apply(self, order: dict[str, Any]) -> None:
-        self._state.apply_order(
-            Order(
-                order["start"],
-                order.get("terminate_at", 0.0),
-                order["kill_at"],
-                order.get("environment", {}),
-                order.get("extends", False),
-                order.get("stop_timeout_ms", math.inf),
-                order.get("start_by", math.inf),
-            )
-        )
+        fields = {"terminate_at": 0.0, "environment": {}, **order}  # an order to stop has neither
+        self._state.apply_order(Order(**{name: fields[name] for name in Order._fields if name in fields}))
         if not order["start"] and not self._state.running:
             self._report({"start": 0, "stop": order["stop"]})
 

@@ -24,12 +24,6 @@ class WatchdogLink:
     def __init__(self, connection: socket.socket) -> None:
         self.socket = connection
 
-    def order_run(self, start: int, terminate_at: float, kill_at: float, environment: dict[str, str]) -> None:
-        self.send({"start": start, "terminate_at": terminate_at, "kill_at": kill_at, "environment": environment})
-
-    def order_stop(self, stop: int, kill_at: float) -> None:
-        self.send({"start": 0, "stop": stop, "kill_at": kill_at})
-
     def send(self, order: Mapping[str, object]) -> None:
         self.socket.send(json.dumps(order).encode())
 

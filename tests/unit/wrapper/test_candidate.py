@@ -11,6 +11,7 @@ from raftq_k8s.wrapper import candidate
 from raftq_k8s.wrapper.agents import AgentUnavailable, ElectionRequestRefused
 from raftq_k8s.wrapper.candidate import RunCandidate
 from raftq_k8s.wrapper.election_client import KEEPS_MS, CandidateState
+from raftq_k8s.wrapper.health_record import Health, Verdict
 from raftq_k8s.wrapper.probes import Probes
 
 LEASE = 10_000
@@ -274,13 +275,13 @@ class FakeHealth:
     """The health watch of one start, which fails when the test tells it to."""
 
     def __init__(self, probes, on_failure, environment):
-        self.problem, self.has_ended, self.on_failure, self.reason = None, False, on_failure, ""
+        self.verdict, self.has_ended, self.on_failure = Verdict(Health.READY), False, on_failure
 
     def end(self):
         self.has_ended = True
 
     def fail(self):
-        self.problem = "it hangs"
+        self.verdict = Verdict(Health.UNREADY, problem="it hangs")
         self.on_failure()
 
 

@@ -61,28 +61,28 @@ def scene(monkeypatch):
 
 def test_program_without_probes_is_ready_at_once(scene):
     watch = scene.start(Probes())
-    assert (watch.health, watch.reason, watch.problem) == (Health.READY, "", None)
+    assert (watch.verdict.health, watch.verdict.reason, watch.verdict.problem) == (Health.READY, "", None)
 
 
 def test_each_change_is_announced_while_another_probe_is_blocked(scene):
     watch = scene.start(Probes(probe("startup"), probe("liveness"), probe("readiness")))
     scene.answer("startup", Failure("it loads"))
-    assert (watch.health, "it loads" in watch.reason) == (Health.STARTING, True)
+    assert (watch.verdict.health, "it loads" in watch.verdict.reason) == (Health.STARTING, True)
     assert scene.timeouts == {"startup": CONDITION_S}
     scene.answer("startup", None)
-    assert (watch.health, watch.reason, watch.problem) == (Health.WAITING, "", None)
+    assert (watch.verdict.health, watch.verdict.reason, watch.verdict.problem) == (Health.WAITING, "", None)
     scene.answer("readiness", None)
-    assert watch.health is Health.READY
+    assert watch.verdict.health is Health.READY
     scene.answer("liveness", Failure("it hangs"))
-    assert "it hangs" in watch.problem
+    assert "it hangs" in watch.verdict.problem
     scene.answer("liveness", None)
-    assert watch.problem is None
+    assert watch.verdict.problem is None
 
 
 def test_end_of_the_initial_delay_is_announced_before_the_first_result(scene):
     watch = scene.start(Probes(readiness=probe("readiness", delay_s=0.01)))
     scene.await_change()
-    assert watch.health is Health.WAITING
+    assert watch.verdict.health is Health.WAITING
 
 
 def test_attempt_that_has_begun_neither_delays_the_end_nor_counts(scene):
@@ -93,7 +93,7 @@ def test_attempt_that_has_begun_neither_delays_the_end_nor_counts(scene):
     watch.end()
     scene.results["liveness"].put(Failure("it has stopped"))
     thread.join(CONDITION_S)
-    assert (thread.is_alive(), watch.problem) == (False, None)
+    assert (thread.is_alive(), watch.verdict.problem) == (False, None)
 
 
 def test_exec_probe_gets_the_environment_and_is_killed_at_the_end(scene, tmp_path):
