@@ -20,7 +20,6 @@ from raftq_k8s.features.singletons.coordinator import (
     Grant,
     Lost,
     PreviousStart,
-    ProofMissing,
     Refused,
     Renewed,
     SingletonCandidate,
@@ -97,7 +96,7 @@ class SimulatedCoordinator:
             key, container = _digest(body["key"]) if "key" in body else None, body.get("container", "")
             try:
                 end = self.coordinator.end(raft, table, ELECTION, body["token"], key_digest=key, container=container)
-            except ProofMissing:
+            except Refused:
                 return
             if end is None:
                 respond({})

@@ -48,7 +48,6 @@ request to an address from `members`. An agent of another cluster then does noth
 """
 
 import asyncio
-from functools import partial
 from hashlib import sha256
 from typing import Annotated, Final
 
@@ -238,7 +237,7 @@ class ElectionApi:
         self._raftq = http.node
         self._elections = elections
         self._peers = http.parts.transport
-        self._relay = ElectionRelay(http.node, elections, self._peers)
+        self.relay = ElectionRelay(http.node, elections, self._peers)
         self._callers = Callers(http.auth, tokens)
         self._limits = RequestLimits(http.limits.client_requests_per_s, http.requests.limit_refusals)
         self._joins = JsonReader(JoinRequest)
@@ -246,10 +245,6 @@ class ElectionApi:
         self._stops = JsonReader(StopReport)
         self._moves = JsonReader(ElectionMoveRequest)
         self._releases = JsonReader(ReleaseRequest)
-
-    def close(self) -> None:
-        """Answer the requests that are waiting for another member, so that their candidates turn to another agent."""
-        self._relay.close()
 
     @route("GET /v1/elections", Access.NAMESPACE_READ, spec.response(ElectionList) | spec.REDIRECTED)
     async def get_elections(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -285,7 +280,7 @@ class ElectionApi:
     async def _call(self, request: web.BaseRequest, call: Call) -> Reply:
         """Serve a candidate's call on the Raft leader, which may be another member. Raise `Problem` on failure."""
         try:
-            return await self._relay.serve(call)
+            return await self.relay.serve(call)
         except NotServing:
             raise self._not_serving(request) from None
         except Refused as error:
@@ -489,11 +484,7 @@ def _end_with_connection(request: web.BaseRequest) -> None:
     connection = request.protocol
     task = asyncio.current_task()
     if isinstance(connection, Connection) and task is not None:
-        connection.call_at_end(partial(_cancel, task))
-
-
-def _cancel(task: "asyncio.Task[object]") -> None:
-    task.cancel()
+        connection.call_at_end(task.cancel)
 
 
 def _own_address(request: web.BaseRequest) -> str | None:

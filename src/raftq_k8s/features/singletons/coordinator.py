@@ -63,13 +63,6 @@ class Refused(Exception):
     """A request about a singleton's election was rejected and had no effect. The message gives the cause."""
 
 
-class ProofMissing(Exception):
-    """A report that a singleton has exited was rejected, because the sender did not prove that it is the holder.
-
-    The proof is the holder's secret key or the identity of its container.
-    """
-
-
 class SingletonCandidate(msgspec.Struct, frozen=True, omit_defaults=True):
     """A `raftq run --election` process or a call of `Client.lead` that offers to run a singleton."""
 
@@ -460,14 +453,17 @@ class ElectionCoordinator:
     ) -> ElectionProposal | None:
         """Handle a report that a singleton has exited, and return the proposal that records the exit.
 
-        Return `None` if `token` is not the current holder's. Raise `ProofMissing` if neither `key_digest` nor
-        `container` matches the holder.
+        Return `None` if `token` is not the current holder's. Raise `Refused` if neither `key_digest` nor `container`
+        matches the holder.
         """
         holder = table.holders.get(name)
         if holder is None or holder.token != token:
             return None
         if key_digest != holder.key_digest and (container == "" or container != holder.container):
-            raise ProofMissing
+            raise Refused(
+                "rejected the request to record the singleton's exit: neither its `key` nor its `container` matches "
+                "the process that runs the singleton; send the values that were used in the `join` request"
+            )
         return self._propose_end(raft, holder)
 
     def _propose_end(self, raft: RaftView, holder: ElectionStarting) -> ElectionProposal:

@@ -25,7 +25,6 @@ from raftq_k8s.features.singletons.coordinator import (
     ElectionProposal,
     Grant,
     PreviousStart,
-    ProofMissing,
     Refused,
     Renewal,
     Renewed,
@@ -417,13 +416,7 @@ class Elections:
         metrics.
         """
         raft = await self._observe_as_leader()
-        try:
-            end = self._coordinator.end(raft, self._table, name, token, key_digest=key_digest, container=container)
-        except ProofMissing:
-            raise Refused(
-                "rejected the request to record the singleton's exit: neither its `key` nor its `container` matches "
-                "the process that runs the singleton; send the values that were used in the `join` request"
-            ) from None
+        end = self._coordinator.end(raft, self._table, name, token, key_digest=key_digest, container=container)
         if end is not None:
             await self._commit(end)
             self.runs.record_exit(name, raft.now, failed=failed)

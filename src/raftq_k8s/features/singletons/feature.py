@@ -13,7 +13,7 @@ from raftq_k8s.features.singletons.limits import NamespaceLimits
 from raftq_k8s.features.singletons.start_events import StartEvents
 from raftq_k8s.features.singletons.tokens.pod_tokens import PodTokens
 from raftq_k8s.features.singletons.tokens.signing_keys import SigningKeys
-from raftq_k8s.features.singletons.tokens.token_reviews import AUDIENCE, TokenReviews
+from raftq_k8s.features.singletons.tokens.token_reviews import TokenReviews
 from raftq_k8s.node.status import NodeStatus, RaftRole
 
 
@@ -29,7 +29,7 @@ def setup(context: FeatureContext) -> None:
     if (kubernetes := context.kubernetes) is not None:
         keys = manager.add("signing-keys", SigningKeys(kubernetes.client, kubernetes.settings.data))
         if config.pod_token_review == "on":
-            manager.add("token-reviews", TokenReviews(kubernetes.client, AUDIENCE))
+            manager.add("token-reviews", TokenReviews(kubernetes.client))
         tokens = PodTokens(keys, manager.find(TokenReviews))
         crashes.setup(kubernetes, elections)
         pod_watches.setup(kubernetes, elections)
@@ -41,7 +41,7 @@ def serve(http: HttpApi, elections: Elections, tokens: PodTokens | None) -> None
     api = ElectionApi(http, elections, tokens)
     http.add(api)
     http.on_response.append(api.name_cluster)
-    http.on_close.append(api.close)
+    http.on_close.append(api.relay.close)
     http.metrics.add(_METRICS, partial(_read_metrics, elections))
 
 

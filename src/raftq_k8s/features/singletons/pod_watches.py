@@ -18,7 +18,8 @@ Like `crashes.py`, the controller polls on the leader and sleeps on a follower.
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -35,9 +36,8 @@ from raftq_k8s.kube.errors import KubeError, KubeExpired, KubeForbidden
 from raftq_k8s.kube.objects import Pod, ResourceVersion, Terminated
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.kube.rules.termination import Unproven
-from raftq_k8s.kube.runtime import Manager, Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.watch_events import WatchEvent
-from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.util.control_loop import ControlLoop, loop_time
 
@@ -48,83 +48,63 @@ log = logging.getLogger(__name__)
 
 
 def setup(context: Context, elections: Elections, timings: WatchTimings = WatchTimings()) -> None:  # noqa: B008 (it is frozen)
-    manager = context.manager
-    client = context.client
-    preparation = manager.add("singleton-permissions", WatchPreparation(client, elections.may_watch_pods, timings))
-    record_exit = manager.get(SingletonCrashController).record_exit
-    watches = PodWatches(client, context.node, elections, manager, preparation, record_exit, timings)
-    manager.add("singleton-pods", watches)
+    preparation = WatchPreparation(context.client, elections.may_watch_pods, timings)
+    context.manager.add("singleton-permissions", preparation)
+    watches = context.manager.add("singleton-pods", PodWatches(context, elections, preparation, timings))
     context.on_role_change(watches.enqueue)
 
 
+@dataclass(eq=False)
 class PodStream:
     """Watches the pods of one namespace, and resumes the watch whenever it ends."""
 
-    def __init__(
-        self,
-        client: KubeClient,
-        any_pod: str,
-        since: ResourceVersion | None,
-        timings: WatchTimings,
-        *,
-        on_event: Callable[[WatchEvent], None],
-        on_forbidden: Callable[[], None],
-    ) -> None:
-        """Prepare a watch from `since`. If that is `None` or expires, a request for `any_pod` provides a version."""
-        self._client = client
-        self._any_pod = any_pod
-        self._since = since
-        self._timings = timings
-        self._on_event = on_event
-        self._on_forbidden = on_forbidden
+    client: KubeClient
+    any_pod: str
+    since: ResourceVersion | None
+    """Where the watch starts or resumes. If this is `None` or expires, a request for `any_pod` provides a version."""
+    timings: WatchTimings
+    on_event: Callable[[WatchEvent], None]
+    on_forbidden: Callable[[], None]
 
     async def run(self) -> None:
         """Watch until cancelled. If the Kubernetes API refuses the permission, call `on_forbidden` and return."""
-        client = self._client
+        client = self.client
         retries = ControlLoop(log)
-        timings = self._timings
+        timings = self.timings
         while True:
             delay_s = timings.interval
             try:
-                self._since = self._since or await client.get_version(PODS, self._any_pod)
-                await client.watch(PODS, self._since, self._receive)
+                self.since = self.since or await client.get_version(PODS, self.any_pod)
+                await client.watch(PODS, self.since, self._receive)
                 retries.succeeded()
             except KubeForbidden:
-                self._on_forbidden()
+                self.on_forbidden()
                 return
             except KubeError as error:
                 if isinstance(error, KubeExpired):
-                    self._since = None
+                    self.since = None
                 log.debug("the watch of pods in namespace %s failed (will retry): %s", client.namespace, error)
                 delay_s = max(retries.retry_delay(timings.interval, timings.longest_retry), error.retry_after_s)
             await asyncio.sleep(delay_s)
 
     def _receive(self, event: WatchEvent) -> None:
-        self._since = event.resource_version
-        self._on_event(event)
+        self.since = event.resource_version
+        self.on_event(event)
 
 
 class PodWatches(Reconciler):
     """Starts and stops the watches of the pods of silent holders, and records the exits that they prove."""
 
     def __init__(
-        self,
-        client: KubeClient,
-        node: Raftq,
-        elections: Elections,
-        manager: Manager,
-        preparation: WatchPreparation,
-        record_exit: Callable[[ElectionStarting, Terminated], Awaitable[None]],
-        timings: WatchTimings,
+        self, context: Context, elections: Elections, preparation: WatchPreparation, timings: WatchTimings
     ) -> None:
-        """Prepare the watches. `record_exit` is called with each proof, repeatedly while the holder stays silent."""
         super().__init__(log)
-        self._client = client
-        self._node = node
+        self._client = context.client
+        self._node = context.node
+        self._manager = context.manager
+        self._crashes = context.manager.get(SingletonCrashController)
         self._elections = elections
-        self._manager = manager
         self._preparation = preparation
-        self._record_exit = record_exit
         self._timings = timings
         self._holders: dict[tuple[str, str], list[ElectionStarting]] = {}
         """The holders with `--on-outage keep` whose exit a pod's status can prove, by namespace and pod name."""
@@ -139,7 +119,7 @@ class PodWatches(Reconciler):
         self._update_watches(silent)
         for start in silent:
             if (end := self._proofs.get(start.token)) is not None:
-                await self._record_exit(start, end)
+                await self._crashes.record_exit(start, end)  # repeated while the holder stays silent
         return Result(self._timings.interval if self._node.leadership().role == "leader" else None)
 
     def _update_holders(self) -> list[ElectionStarting]:

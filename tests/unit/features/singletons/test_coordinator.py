@@ -18,7 +18,6 @@ from raftq_k8s.features.singletons.coordinator import (
     Lost,
     NotRaftLeader,
     PreviousStart,
-    ProofMissing,
     Refused,
     Renewed,
     SingletonCandidate,
@@ -269,13 +268,13 @@ def test_report_of_an_earlier_start_ends_nothing(leader):
 @pytest.mark.parametrize("proof", [{"key": b"bert"}, {"container": "uid-b/main"}, {"container": ""}])
 def test_end_needs_a_proof(leader, proof):
     token = leader.start()
-    with pytest.raises(ProofMissing):
+    with pytest.raises(Refused, match="neither its `key` nor its `container`"):
         leader.end(token, **proof)
 
 
 def test_program_without_a_container_has_no_next_instance(leader):
     token = leader.start(msgspec.structs.replace(ANNA, container=""))
-    with pytest.raises(ProofMissing):
+    with pytest.raises(Refused, match="neither its `key` nor its `container`"):
         leader.end(token, container="")
 
 

@@ -91,14 +91,8 @@ class _Namespace:
 
 
 class TokenReviews:
-    def __init__(
-        self,
-        client: KubeClient,
-        audience: str,
-        timings: ReviewTimings = ReviewTimings(),  # noqa: B008 (it is frozen)
-    ) -> None:
+    def __init__(self, client: KubeClient, timings: ReviewTimings = ReviewTimings()) -> None:  # noqa: B008 (it is frozen)
         self._client = client
-        self._audience = audience
         self._timings = timings
         self._loop = ControlLoop(log)
         self._namespaces: dict[str, _Namespace] = {}
@@ -183,7 +177,7 @@ class TokenReviews:
         result = tokens.results[digest]
         sent_at = loop_time()
         try:
-            result.is_rejected = not await self._client.is_token_valid(review.token, self._audience)
+            result.is_rejected = not await self._client.is_token_valid(review.token, AUDIENCE)
         except KubeError as error:
             self._pause(error)
         else:

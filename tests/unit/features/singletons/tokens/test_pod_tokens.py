@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from raftq_k8s.features.singletons.tokens import pod_tokens, signing_keys
 from raftq_k8s.features.singletons.tokens.pod_tokens import InvalidPodToken, PodIdentity, PodTokens
 from raftq_k8s.features.singletons.tokens.signing_keys import KEYS_FILE, SigningKeys
-from raftq_k8s.features.singletons.tokens.token_reviews import AUDIENCE, TokenReviews
+from raftq_k8s.features.singletons.tokens.token_reviews import TokenReviews
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.errors import KubeUnreachable
 from tests.support.kube.signed_tokens import CURVE, RSA, public, signed
@@ -30,7 +30,7 @@ async def start(api, tmp_path):
     client, running = KubeClient(KubeClientConfig(api.url, "test")), []
 
     async def start(review=False):
-        keys, reviews = SigningKeys(client, tmp_path), TokenReviews(client, AUDIENCE) if review else None
+        keys, reviews = SigningKeys(client, tmp_path), TokenReviews(client) if review else None
         running.extend(asyncio.create_task(each.run()) for each in (keys, reviews) if each is not None)
         await until((tmp_path / KEYS_FILE).exists)
         return PodTokens(keys, reviews)

@@ -28,7 +28,7 @@ class Scene:
         self.tasks = []
 
     def start(self, timings=PATIENT):
-        self.reviews = TokenReviews(self, "raftq", timings)
+        self.reviews = TokenReviews(self, timings)
         self.workers = asyncio.create_task(self.reviews.run())
         self.tasks.append(self.workers)
 
