@@ -151,14 +151,7 @@ class Scene:
         timeouts = HookTimeouts(start=5.0, stop=waits_s, announce=1.0, renew=20.0)
         lease = ApplicationLease(ME, times)
         self.controller = ApplicationController(
-            self.node,
-            "raftq-0",
-            ME,
-            lease,
-            hooks,
-            timeouts,
-            stops_within_ms=times.stops_within_ms,
-            choose_successor=choose_successor,
+            self.node, "raftq-0", lease, hooks, timeouts, choose_successor=choose_successor
         )
         self._task = None
 

@@ -76,33 +76,25 @@ class ApplicationController:
         self,
         node: Raftq,
         member: MemberId,
-        holder: str,
         lease: ApplicationLease,
         hooks: Sequence[Hook],
         timeouts: HookTimeouts,
         *,
-        stops_within_ms: int,
         choose_successor: ChooseSuccessor | None = None,
         clock: Callable[[], Instant] = boottime,
     ) -> None:
-        """Create the controller.
-
-        `holder` is this agent's name as the holder of the application lease: the member name, `@`, and an ID of its
-        pod, container, machine or process. `stops_within_ms` is how long the next leader must wait for this member's
-        application to stop.
-        """
         self._node = node
         self._member = member
-        self._holder = holder
         self._lease = lease
         self._hooks = HookRunner(hooks)
         self._timeouts = timeouts
-        self._stops_within_ms = stops_within_ms
+        self._stops_within_ms = lease.timings.stops_within_ms
         self._choose_successor = choose_successor
         self._clock = clock
 
         reports = next((hook for hook in hooks if isinstance(hook, HttpHook)), None)
-        self.programs = ProgramRequests(self, node, lease, reports, ProgramRecord(node, holder, stops_within_ms), clock)
+        record = ProgramRecord(node, lease.holder, self._stops_within_ms)
+        self.programs = ProgramRequests(self, node, lease, reports, record, clock)
         """Handler for the programs that poll `/v1/application` to learn whether they may run."""
 
         self._loop = ControlLoop(log)
@@ -306,7 +298,7 @@ class ApplicationController:
             case rules.Wait(until):
                 await self._wait(until, raft)
             case rules.AcquireLease(term):
-                await self._commit(ApplicationStarting(term, self._holder, self._stops_within_ms))
+                await self._commit(ApplicationStarting(term, self._lease.holder, self._stops_within_ms))
             case rules.StartApplication(term):
                 await self._start(term)
             case rules.StopApplication(by):

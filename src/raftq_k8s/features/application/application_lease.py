@@ -166,8 +166,9 @@ class ApplicationLease:
     """
 
     def __init__(self, holder: str, timings: LeaseTimings) -> None:
-        self._holder = holder
-        self._timings = timings
+        self.holder = holder
+        """This agent's name in the Raft log: `MEMBER@ID`, with an ID of its pod, container, machine or process."""
+        self.timings = timings
         self.phase: ApplicationPhase = MaybeRunning()
         self.lease: LeaseDeadlines | None = None
         """Current lease of the application. `None` before the application starts and after it has stopped."""
@@ -245,24 +246,24 @@ class ApplicationLease:
         """
         promised = 0.0 if raft.holder is None else raft.holder.stops_within_ms
         ended = ends_at(promised, self._elected_at)
-        if not raft.may_lack_start or self._timings.fenced:
+        if not raft.may_lack_start or self.timings.fenced:
             return ended
-        longest = max(self._timings.stop_timeout, LONGEST_LEASE)
+        longest = max(self.timings.stop_timeout, LONGEST_LEASE)
         return max(ended, forgotten_until(raft, self._elected_at, longest, in_new_cluster=0.0))
 
     def _may_continue(self, raft: ApplicationView, term: Term) -> bool:
         return raft.leads and raft.term == term and not self._should_move and not self.suspended
 
     def _holds(self, holder: ApplicationHolder | None) -> bool:
-        return holder is not None and holder.holder.partition(PROGRAM_SEPARATOR)[0] == self._holder
+        return holder is not None and holder.holder.partition(PROGRAM_SEPARATOR)[0] == self.holder
 
     def _unhealthy_deadline(self) -> Instant:
-        return self._unhealthy_since + self._timings.unhealthy_after
+        return self._unhealthy_since + self.timings.unhealthy_after
 
     def _stop_deadline(self, now: Instant) -> Instant:
         if self.lease is not None and now < self.lease.kill_at:
             return self.lease.kill_at
-        return now + self._timings.stop_timeout  # no valid lease is left, but the application must still be stopped
+        return now + self.timings.stop_timeout  # no valid lease is left, but the application must still be stopped
 
     def _update(self, raft: ApplicationView) -> None:
         if not raft.leads:
@@ -287,9 +288,9 @@ class ApplicationLease:
         self._retry_at = min(self._retry_at, max(now, self._transfer_back_off_until))
 
     def _renew(self, raft: ApplicationView) -> None:
-        kill_at = granted_until(raft, self._timings.vote_refusal_period, self._timings.stop_timeout)
+        kill_at = granted_until(raft, self.timings.vote_refusal_period, self.timings.stop_timeout)
         if self.lease is None or kill_at > self.lease.kill_at:
-            terminate_at = kill_at - CLOCK_RATE_MARGIN * self._timings.stop_timeout / 2
+            terminate_at = kill_at - CLOCK_RATE_MARGIN * self.timings.stop_timeout / 2
             self.lease = LeaseDeadlines(raft.term, terminate_at, kill_at)
 
     # --------------------------------------------------------------------------------------------- results of the hooks

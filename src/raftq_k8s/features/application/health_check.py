@@ -38,7 +38,11 @@ class ApplicationHealthCheck:
         try:
             async with asyncio.timeout(self._timeout_s):
                 if self._is_url:
-                    status = await get_status(self._target)
+                    async with (
+                        create_application_session(tls=None) as session,  # like the kubelet, it verifies no certificate
+                        session.get(self._target, allow_redirects=False) as response,
+                    ):
+                        status = response.status
                     return None if 200 <= status < 400 else f"{self._target} responded with status {status}"
                 _, writer = await asyncio.open_connection(self._host, self._port)
                 writer.close()
@@ -47,12 +51,3 @@ class ApplicationHealthCheck:
             return f"{self._target} did not respond within {self._timeout_s:g} s"
         except (aiohttp.ClientError, OSError) as error:
             return f"{self._target}: {error}"
-
-
-async def get_status(url: str) -> int:
-    """Send a GET request and return the status code. The caller sets the timeout.
-
-    As with Kubernetes probes, certificates are not verified. Raise `aiohttp.ClientError` or `OSError` on failure.
-    """
-    async with create_application_session(tls=None) as session, session.get(url, allow_redirects=False) as response:
-        return response.status

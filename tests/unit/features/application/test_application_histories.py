@@ -100,7 +100,7 @@ class Agent(ModelMember):
         match act:
             case AcquireLease(term):
                 self.pending = lambda: self.world.submit(
-                    self, ApplicationStarting(term, self.place, self.lease._timings.stops_within_ms)
+                    self, ApplicationStarting(term, self.place, self.lease.timings.stops_within_ms)
                 )
             case StartApplication():
                 self.lease.starting(self.raft())

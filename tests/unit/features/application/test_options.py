@@ -7,14 +7,10 @@ from typing import Any, cast
 
 import pytest
 
-from raftq_k8s.config.settings import AgentConfig
+from raftq_k8s.config.settings import AgentConfig, ConfigError
 from raftq_k8s.features.application import options as factory
 from raftq_k8s.features.application.application_controller import ApplicationController
-from raftq_k8s.features.application.options import (
-    InvalidApplicationOptions,
-    create_application_controller,
-    manages_application,
-)
+from raftq_k8s.features.application.options import create_application_controller, manages_application
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
 
@@ -48,7 +44,7 @@ def test_controller_is_enabled_by_a_hook_or_its_mode(options: dict[str, Any], is
 
 
 def test_mode_off_contradicts_a_watchdog() -> None:
-    with pytest.raises(InvalidApplicationOptions, match=r"application_mode\W+off"):
+    with pytest.raises(ConfigError, match=r"application_mode\W+off"):
         assert manages_application(settings(mode="off", watchdog=3))
 
 
@@ -67,7 +63,7 @@ def test_mode_off_contradicts_a_watchdog() -> None:
     ],
 )
 async def test_invalid_options_are_rejected(options: dict[str, Any], snapshot: Callable[..., None]) -> None:
-    with pytest.raises(InvalidApplicationOptions) as raised:
+    with pytest.raises(ConfigError) as raised:
         create(settings(**options))
     snapshot(str(raised.value), {os.strerror(errno.EBADF): "EBADF", "No closing quotation": "ERROR OF SHLEX"})
 
