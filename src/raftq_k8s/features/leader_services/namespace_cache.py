@@ -49,12 +49,8 @@ class NamespaceCache(Reconciler):
         self._services: dict[str, Service] = {}
         self._slices: dict[str, EndpointSlice] = {}
         self._leases: dict[str, Lease] = {}
-        self._lists: dict[int, set[tuple[type[Watched], str]]] = {}
-        """For each list request in flight, the objects that have changed since the request was sent.
-
-        The keys are request numbers. Each object is given as `(kind, name)`.
-        """
-        self._list_count = 0
+        self._lists: dict[object, set[tuple[type[Watched], str]]] = {}
+        """For each list request in flight, the kind and name of each object that has changed since it was sent."""
 
         self._index: defaultdict[str, list[EndpointSlice]] | None = None
         """The EndpointSlices by Service name, or `None` if this index must be rebuilt."""
@@ -168,11 +164,8 @@ class NamespaceCache(Reconciler):
 
         This includes a leader Service whose label has changed since its active pod was chosen from `source`.
         """
-        return [
-            name
-            for name in (each.metadata.name for each in self.leader_services)
-            if source in (_source(self._services[name]), self._route_sources.get(name))
-        ]
+        names = (each.metadata.name for each in self.leader_services)
+        return [name for name in names if source in (_source(self._services[name]), self._route_sources.get(name))]
 
     def _note_route_source(self, observed: EndpointSlice) -> None:
         source = observed.metadata.annotations.get(SOURCE_ANNOTATION)
@@ -249,14 +242,12 @@ class NamespaceCache(Reconciler):
         Objects that changed while the request was in flight are left alone. Their cached state is either newer than the
         list, or will be followed by a newer watch event.
         """
-        self._list_count += 1
-        number = self._list_count
         changed = set[tuple[type[Watched], str]]()
-        self._lists[number] = changed
+        self._lists[request] = changed
         try:
             listed = await request
         finally:
-            del self._lists[number]
+            del self._lists[request]
         found: dict[str, _Object] = {each.metadata.name: each for each in listed}
         for name in {*(name for name, each in known.items() if is_covered(each)), *found}:
             if (kind, name) not in changed and found.get(name) != known.get(name):

@@ -62,9 +62,8 @@ class LeaderServices:
         value 1.
         """
         return {
-            (f"{name}/{controller.name}", reason.name.lower().replace("_", "-")): controller.changes[reason]
-            for name, namespace in self._namespaces.items()
-            for controller in namespace.controllers.values()
+            (f"{each.namespace}/{each.name}", reason.name.lower().replace("_", "-")): each.changes[reason]
+            for each in self.controllers
             for reason in Reason
         }
 
