@@ -14,13 +14,7 @@ _OPTIONAL = {"kubernetes", "aiohttp_socks"}
 _NEEDS_POSIX = (
     "raftq: this command requires Linux or macOS. On Windows, you can use the commands that connect to a cluster"
 )
-
-
 _NOT_ON_WINDOWS = {"fcntl", "resource", "uvloop"}
-"""Python modules that do not exist on Windows.
-
-If one cannot be imported, the CLI reports that the command requires Linux or macOS.
-"""
 
 
 def main() -> None:

@@ -91,13 +91,7 @@ class RaftView(msgspec.Struct, frozen=True):
 
     @property
     def may_lack_start(self) -> bool:
-        """Whether an earlier cluster may have left a program running.
-
-        This can happen after a recovery, restore or reinstallation.
-
-        The new cluster's Raft log would have no record of that program. The result is true until this cluster has
-        started a program of its own (rule 6).
-        """
+        """Whether an earlier cluster may have left a program running that the log does not record (rule 6)."""
         return self.latest_start < self.first_term
 
 
@@ -138,14 +132,10 @@ def granted_until(raft: RaftView, vote_refusal_period: Milliseconds, lease: Mill
 
 
 def ends_at(lease: Milliseconds, elected_at: Instant, granted_at: Instant = NEVER) -> Instant:
-    """Return the time by which a program's lease has certainly expired.
-
-    A successor may start earlier only if the program's exit has been recorded.
+    """Return the time by which a program's lease has certainly expired (rule 4).
 
     `elected_at` is when this leader was elected, or `NEVER` if this leader itself allowed the program to start.
     `granted_at` is when this leader last renewed the lease.
-
-    This implements rule 4 of this module.
     """
     return max(elected_at, granted_at) + lease
 
@@ -153,11 +143,9 @@ def ends_at(lease: Milliseconds, elected_at: Instant, granted_at: Instant = NEVE
 def forgotten_until(
     raft: RaftView, elected_at: Instant, longest: Milliseconds, in_new_cluster: Milliseconds
 ) -> Instant:
-    """Return the earliest time at which a new cluster may start programs.
-
-    Before that time, the programs of an earlier cluster may still be running.
+    """Return the earliest time at which a new cluster may start programs (rule 6).
 
     The wait begins at `elected_at`, when this leader was elected. It lasts `longest` in a cluster that is known to
-    replace an earlier one, and `in_new_cluster` otherwise (rule 6).
+    replace an earlier one, and `in_new_cluster` otherwise.
     """
     return elected_at + (longest if raft.first_term > FIRST_TERM else in_new_cluster)

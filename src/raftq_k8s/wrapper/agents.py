@@ -52,10 +52,7 @@ class AgentUnavailable(Exception):
 
 
 class ElectionRequestRefused(Exception):
-    """An agent rejected the request, or the token file could not be read.
-
-    The message gives the cause.
-    """
+    """An agent rejected the request, or the token file could not be read."""
 
     def __init__(self, reason: str, status: int | None = None, retry_after_ms: float | None = None) -> None:
         """Create the error. `status` is the HTTP status, if the rejection came from an agent.
@@ -150,10 +147,7 @@ class AgentsClient:
 
     @property
     def begins_round(self) -> bool:
-        """Whether the next request begins a new pass through the list of agents.
-
-        A pass finishes when one agent succeeds or all have failed.
-        """
+        """Whether the next request begins a round (see `wrapper/agent_choice.py`)."""
         return self._choice.begins_round
 
     @property

@@ -232,18 +232,11 @@ class RunCandidate:
 
     @property
     def _is_urgent(self) -> bool:
-        """Whether blocking DNS lookups must be avoided.
-
-        This is true while the program runs or this process is exiting.
-        """
+        """Whether blocking DNS lookups must be avoided."""
         return self._state.may_run or self._is_ending
 
     def _change(self, change: Callable[[], None]) -> None:
-        """Apply `change` to the wrapper's state, and then tell the watchdog whether to run the program.
-
-        Also update the termination log, the pod's readiness and the health checker, and cancel the pending request if
-        it is obsolete.
-        """
+        """Apply `change` to the wrapper's state, and pass the result on to everything that depends on that state."""
         change()
         if self._termination_log is not None:
             self._termination_log.name_start(self._state.unreported_key)  # must be written before the program starts

@@ -33,12 +33,7 @@ PROGRAM_HEADER = "Raftq-Program"
 The value is a JSON object with the fields of `ProgramIdentity` (`features/application/program_claim.py`).
 """
 IDENTITY_VARIABLE = "_RAFTQ_CONTAINER"
-"""Internal environment variable with the container's identity. `raftq run` sets it for its controller process.
-
-The controller is the subprocess that tells the watchdog when to run COMMAND.
-
-COMMAND does not get this variable.
-"""
+"""Environment variable with the container's identity. The controller (see `watchdog.py`) gets it, but not COMMAND."""
 _MOUNTS = Path("/proc/self/mountinfo")
 _NETWORK = Path("/proc/self/ns/net")
 _TERMINATION_LOG = re.compile(r"^\d+ \d+ \S+ \S*/pods/([^/\s]+)/containers/([^/\s]+)/[^/\s]+ (/[^\\\s]+) ", re.M)
@@ -54,9 +49,7 @@ def container_of_watchdog() -> str | None:
 
 
 def claim_container() -> str:
-    """Return this container's ID (`POD-UID/CONTAINER/NETWORK-NAMESPACE`). Return `""` if no safe ID is available.
-
-    Also take a lock, by which a second running instance of the same container can detect this one.
+    """Return this container's ID (`POD-UID/CONTAINER/NETWORK-NAMESPACE`). Also bind its abstract socket name.
 
     Return an empty string unless this process is PID 1 of a container that a kubelet started, and no other instance of
     that container is running.

@@ -243,11 +243,9 @@ class CandidateState:
     # ----------------------------------------------------------------------------------------------------------- orders
 
     def order(self) -> dict[str, Any] | None:
-        """Return the message that tells the watchdog to run or stop the program.
+        """Return the order for the watchdog, or `None` if the program is neither running nor due to start.
 
-        Return `None` if the program is neither running nor due to start.
-
-        Send this message after each change of state.
+        Send this order after each change of state.
         """
         if not self.may_run:
             return None

@@ -19,10 +19,7 @@ VARIABLE = "_RAFTQ_IMAGE_VARIABLES"
 Only the subprocess that talks to the agents gets this variable.
 """
 _HIDDEN = (b"LD", b"MALL", b"GLIB")
-"""Name prefixes of the environment variables, such as `LD_PRELOAD`, that could disturb the bundled interpreter.
-
-The launcher in `/raftq` renames these variables to hide them from glibc.
-"""
+"""Prefixes of the names that the launcher hides."""
 _DISTURBING = re.compile(
     r"GLIBC_TUNABLES|MALLOC_\w+|LD_(ASSUME_KERNEL|AUDIT|BIND_NO[TW]|DEBUG|DEBUG_OUTPUT|DYNAMIC_WEAK|HWCAP_MASK|"
     r"LIBRARY_PATH|ORIGIN_PATH|POINTER_GUARD|PREFER_MAP_32BIT_EXEC|PRELOAD|PROFILE|PROFILE_OUTPUT|SHOW_AUXV|"
@@ -37,11 +34,7 @@ _BUNDLED_INTERPRETER = "/raftq/bin/python3"
 
 
 def take_hidden() -> dict[str, str]:
-    """Recover the environment variables that were hidden from the bundled interpreter, such as `LD_PRELOAD`.
-
-    The launcher in `/raftq` renames them before Python starts. Return those that glibc reads, such as `LD_PRELOAD`.
-    Restore the others to this process's environment.
-    """
+    """Recover the hidden variables. Return those that glibc reads, and restore the others to `os.environ`."""
     disturbing: dict[str, str] = {}
     for hidden in list(os.environb):
         name = bytes([hidden[0] & 0x7F]) + hidden[1:] if hidden else hidden

@@ -16,12 +16,7 @@ from hashlib import sha256
 from pathlib import Path
 
 _LINE = "raftq run could not report the program's exit to the agents: see this container's log [start {}]\n"
-"""Template of the marker line that `raftq run` writes to the container's termination log.
-
-The line is removed once the program's exit has been reported to the agents.
-
-Agents parse only the `[start …]` suffix, so the wording may vary between versions.
-"""
+"""The marker line. Agents parse only the `[start …]` suffix, so the wording may vary between versions."""
 _NAMED = re.compile(r"[^\n]*\[start ([0-9a-f]{64})\]\n")
 _SHOWN_BYTES = 4096
 """Maximum number of bytes that the kubelet copies from the end of a termination log into the pod's status."""

@@ -58,7 +58,7 @@ _NOTICE_TIMED_OUT: Final = "the application may have missed a lease renewal or a
 
 
 class HookTimeouts(msgspec.Struct, frozen=True):
-    """Timeouts of the hook calls in seconds, and the interval between lease renewals in milliseconds."""
+    """Timeouts of the hook calls in seconds."""
 
     start: float
     stop: float
@@ -267,7 +267,6 @@ class ApplicationController:
         self._loop.enqueue()
 
     def report_health(self, healthy: bool) -> None:
-        """Report a change in the application's health."""
         self._lease.report_health(healthy, self._clock())
         self._loop.enqueue()
 

@@ -40,10 +40,7 @@ class FileHook(Hook):
     name = "file"
 
     def __init__(self, path: Path, stop_timeout: Milliseconds, on_expired: Callable[[Term], None]) -> None:
-        """Create the hook.
-
-        `on_expired` is called with the term if the lease in the file expires before it is renewed.
-        """
+        """Create the hook. `on_expired` is called with the term if the lease in the file expires without a renewal."""
         self._path = path
         self._on_expired = on_expired
         self._valid_until: Instant = min(self._previous_valid_until(), boottime() + stop_timeout)

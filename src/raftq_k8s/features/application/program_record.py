@@ -34,10 +34,7 @@ _TIMEOUT_S: Final = 0.8
 
 class ProgramRecord:
     def __init__(self, node: Raftq, agent: str, stops_within_ms: int) -> None:
-        """Create the helper that records in the Raft log which program holds the application lease.
-
-        `agent` is this agent's name as the holder of the application lease in the Raft log.
-        """
+        """Create the record. `agent` is this agent's name as the holder of the application lease in the Raft log."""
         self._node = node
         self._agent = agent
         self._stops_within_ms = stops_within_ms

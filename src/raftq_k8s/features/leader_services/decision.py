@@ -74,11 +74,7 @@ from raftq_k8s.kube.objects import Uid
 
 CALM_S: Final = 10.0
 PATIENCE_S: Final = 5.0
-"""Seconds that a leader Service waits for a healthy replacement when its active pod is missing or has failed.
-
-After this time, the address of a missing pod is removed, so that clients are refused instead of timing out (rule 1).
-Also, a ready pod may then become active even if its probes fail (rule 9).
-"""
+"""Seconds that a leader Service waits for a replacement of a missing or failed active pod (rules 1 and 9)."""
 
 PROBE_S: Final = 0.25
 PROXY_S: Final = 1.0
@@ -148,15 +144,9 @@ class ObservedService(msgspec.Struct, frozen=True):
     age_s: float = 0.0
     """Seconds for which the leader Service has routed to the active pod."""
     written: int = 0
-    """The highest resourceVersion of this Service's non-empty EndpointSlices, or 0 if there are none.
-
-    It shows which of a workload's leader Services was updated last.
-    """
+    """The `write_order` of this Service's EndpointSlices (see `route.py`)."""
     latest: "LatestRoute | None" = None
-    """The pod that all leader Services of this workload should route to. `None` if they all have no endpoint.
-
-    See rule 4.
-    """
+    """`None` if no leader Service of this workload has an endpoint."""
 
     @property
     def elsewhere(self) -> Uid | None:
@@ -171,11 +161,7 @@ class ObservedService(msgspec.Struct, frozen=True):
 
 
 class LatestRoute(msgspec.Struct, frozen=True):
-    """The pod that all leader Services of one workload should route to.
-
-    It is taken from the Service that follows the workload's own election, or else from the Service whose endpoint was
-    written last.
-    """
+    """The pod that all leader Services of one workload should route to (rule 4)."""
 
     pod: Uid
     written: int
@@ -216,10 +202,7 @@ class Absence:
 
 
 class Arrivals:
-    """Tracks the order in which pods and their owners (such as ReplicaSets) appeared.
-
-    The order breaks ties between equally healthy pods.
-    """
+    """Tracks the order in which pods and their owners (such as ReplicaSets) appeared, for rule 7."""
 
     def __init__(self) -> None:
         self._observations = 0
@@ -234,10 +217,7 @@ class Arrivals:
         self._workloads = {name: self._workloads.get(name, self._observations) for name in set(pods.values())}
 
     def order(self, candidate: CandidatePod) -> tuple[int, int, str]:
-        """Return a key that sorts equally healthy pods by preference, with the best pod first.
-
-        The newest ReplicaSet or StatefulSet comes first, then the oldest pod, then the lowest name (rule 7).
-        """
+        """Return a key that sorts equally healthy pods by preference, with the best pod first (rule 7)."""
         return -self._workloads[candidate.workload], self._pods[candidate.pod.uid], candidate.pod.name
 
 
@@ -277,20 +257,11 @@ class Decider:
         self._troubled_since: float | None = None
         """The time at which the agent found that there is no healthy active pod. `None` while there is one."""
         self._unheard_since: float | None = None
-        """The time at which the active pod became missing, unready or unresponsive.
-
-        `None` while it is ready and accepts probes.
-        """
+        """When the active pod became missing, unready or unresponsive, or `None` if it is none of these."""
         self._others_probed_at = -math.inf
         self._poll_offset = 0
         self._just_ready: set[Uid] = set()
-        """UIDs of the pods that have recently become ready.
-
-        They are probed first while a firewall appears to drop all probes.
-
-        A pod leaves this set when `_hidden_to_probe` takes it or when it is no longer ready. Ordinary probes do not
-        remove it.
-        """
+        """UIDs of the ready pods that have become ready since `_hidden_to_probe` last took them."""
 
     # ---------------------------------------------------------------------------------------------------------- observe
 
@@ -363,8 +334,6 @@ class Decider:
 
     def next_to_probe(self, now: float) -> list[Uid]:
         """Return the standby pods to probe if the active pod has just disappeared, become unready or failed a probe.
-
-        Return an empty list otherwise.
 
         Call this after probing the pods from `first_to_probe`.
         """
@@ -491,22 +460,12 @@ class Decider:
                 return None
 
     def _follow(self, elected: Collection[Uid]) -> Decision | None:
-        """Return the decision to route to the pod that the workload has elected as its leader.
-
-        This implements rule 2.
-
-        Return `None` if an elected pod is already active, or if no elected pod belongs to the source Service.
-        """
+        """Apply rule 2. Return `None` if an elected pod is already active, or if the source Service lists none."""
         listed = [uid for uid in elected if uid in self.seen.listed]
         return Lead(min(listed), Reason.FOLLOWED) if listed and self.seen.leader not in listed else None
 
     def _believe_kubernetes(self, now: float) -> Decision | None:
-        """Choose a standby pod that Kubernetes reports as ready, even if the agent's probes of its port fail.
-
-        This is the last resort after 5 seconds without a healthy pod (rule 9).
-
-        Return `None` if it is too early, if the active pod is itself ready, or if there is no ready standby.
-        """
+        """Apply rule 9. Return `None` if it is too early, if the active pod is ready, or if no standby is ready."""
         is_patient = self._troubled_since is None or now - self._troubled_since < PATIENCE_S
         if is_patient or (self.leading is not None and is_ready(self.leading)):
             return None
@@ -514,9 +473,7 @@ class Decider:
         return Lead(spares[0].pod.uid, self._reason(now)) if spares else None
 
     def _choose(self, now: float, *, is_gone: bool) -> Decision | None:
-        """Choose the active pod for a workload that does not elect its own leader.
-
-        This implements rules 3 to 8.
+        """Choose the active pod for a workload that does not elect its own leader (rules 3 to 8).
 
         Return `None` if no other pod should take over, and `KeepRoute` if rule 8 postpones the change. `is_gone` is
         whether the active pod has been missing for so long that its address must be removed.

@@ -97,7 +97,6 @@ class NamespaceCache(Reconciler):
         return self._latest[source]
 
     def _forget_index(self) -> None:
-        """Clear the EndpointSlice index and the cached results of `latest_route`."""
         self._index = None
         self._latest.clear()
 

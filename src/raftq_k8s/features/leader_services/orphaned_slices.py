@@ -56,11 +56,7 @@ class OrphanedSliceCollector(Reconciler):
         self._release = release
         self._limiter = limiter
         self._unlabelled: dict[str, float] = {}
-        """For each former leader Service, the time at which the agent noticed that its `raftq.io/leader-of` label was
-        gone.
-
-        Only former leader Services that still have an endpoint are included.
-        """
+        """When the agent noticed that each former leader Service that still has an endpoint had lost its label."""
 
     async def throttle(self) -> None:
         await self._limiter.acquire()

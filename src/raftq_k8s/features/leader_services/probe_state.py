@@ -36,10 +36,7 @@ import msgspec
 from raftq_k8s.kube.objects import Uid
 
 CLOSED_PORT: Final = 9
-"""A TCP port on which no container is expected to listen (the `discard` port).
-
-If a pod refuses a connection to this port, its node is still running.
-"""
+"""A TCP port on which no container is expected to listen (the `discard` port)."""
 TIMEOUT_S: Final = 0.2
 """Timeout of a probe, in seconds. Within a cluster, a response takes a few milliseconds."""
 LOST_AFTER_S: Final = 0.7
@@ -170,20 +167,12 @@ class ProbeResults:
         return pod is not None and pod.port is Attempt.ANSWERED
 
     def is_silent(self, uid: Uid) -> bool:
-        """Return whether a pod is completely unresponsive.
-
-        That is the case if the last probes of its own port and of `CLOSED_PORT` both got no TCP response.
-
-        A pod that has never been probed also counts as silent.
-        """
+        """Return whether a pod has never been probed, or the last probes of both its ports got no TCP response."""
         pod = self._pods.get(uid)
         return pod is None or (pod.port is Attempt.SILENT and pod.closed_port is Attempt.SILENT)
 
     def state(self, uid: Uid, now: float) -> PortState:
-        """Return the state of a pod according to its probe results.
-
-        The table in this module's docstring lists the cases.
-        """
+        """Return the state of a pod according to the table in this module's docstring."""
         pod = self._pods.get(uid)
         if pod is None or pod.port is None:
             return PortState.NOT_ASKED

@@ -35,9 +35,7 @@ class RateLimiter:
     def min_probe_delay_s(self) -> float:
         """Return the minimum seconds between one leader Service's periodic probes.
 
-        It grows with the number of Services.
-
-        With many controllers, pods are therefore probed less often than `decision.py` specifies. The delay is
-        randomized, because otherwise all controllers would stay synchronized after a pause of the process.
+        With many controllers, pods are probed less often than `decision.py` specifies. The delay is randomized,
+        because otherwise all controllers would stay synchronized after a pause of the process.
         """
         return self._controllers() / _ROUNDS_PER_S * random.uniform(0.75, 1.25)

@@ -110,8 +110,6 @@ class _Outdated(Exception):
 
 
 class ServiceController(Reconciler):
-    """Keeps one leader Service routed to a healthy pod."""
-
     def __init__(
         self,
         name: str,

@@ -74,10 +74,7 @@ class Holder:
         self.identity = identity
         self.settled_at_s = now_s + SETTLED_S
         self.seen_running: set[str] = set()
-        """The IDs of the containers that were seen running while this holder had the Lease.
-
-        Observations in the first `SETTLED_S` seconds do not count, because the pod's status may be out of date.
-        """
+        """The IDs of the containers that `observe` has seen running while this holder had the Lease."""
 
     def observe(self, pod: Pod, asked_at_s: float) -> None:
         """Add the IDs of the pod's running containers to `seen_running`.

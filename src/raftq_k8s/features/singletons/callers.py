@@ -20,11 +20,7 @@ SERVICE_ACCOUNT_HEADER: Final = "Raftq-Service-Account-Token"
 The proxy of the Kubernetes API removes the `Authorization` header.
 """
 _ABOUT_POD_TOKEN: Final = {"token_kind": "pod"}
-"""Extra JSON field for errors about a pod's service account token. It distinguishes these errors from errors about the
-API token.
-
-The wrapper (`raftq run`) and `Client.lead` read this field.
-"""
+"""The JSON field by which candidates tell an error about a pod's token from one about the API token."""
 
 
 class Callers:

@@ -44,10 +44,7 @@ from raftq_k8s.state.elections import MAX_ELECTIONS, ElectionTable
 MAX_WAITING: Final = 100
 """Maximum number of candidates that may wait in one election."""
 GRANT_TIMEOUT: Final[Milliseconds] = 1000.0
-"""Milliseconds that a chosen candidate has to send its first lease renewal. After that, it may be replaced.
-
-The time doubles after each candidate that does not respond, up to `USUAL_LEASE`.
-"""
+"""Milliseconds that the first chosen candidate has to send its first lease renewal (rule 2)."""
 TOKENS_PER_TERM: Final = 1 << 20
 TOKENS_PER_SECOND: Final = 1 << 20
 USUAL_LEASE: Final[Milliseconds] = 10_000.0
@@ -89,20 +86,13 @@ class WaitingCandidate(msgspec.Struct, frozen=True):
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """Tells a candidate that it has been chosen to run the singleton, and gives it the fencing token.
-
-    The program may start only after the candidate has renewed its lease with that token.
-    """
+    """Tells a candidate that it has been chosen to run the singleton, and gives it the fencing token (rule 1)."""
 
     token: int
 
 
 class PreviousStart(msgspec.Struct, frozen=True):
-    """Tells a candidate that its container has restarted and is still recorded as running the singleton.
-
-    `token` is the fencing token of that earlier run. The restart proves that the earlier program has exited, so the
-    candidate must report that exit.
-    """
+    """Gives a restarted container the fencing token of its earlier run, whose exit it must report (rule 3)."""
 
     token: int
 
@@ -160,11 +150,7 @@ class Leadership(msgspec.Struct, frozen=True):
     latest_token: int = 0
     """Highest fencing token that this member has proposed in `term`."""
     may_lack_start: bool = False
-    """Whether this Raft leader must first wait for singletons of an earlier cluster to stop.
-
-    Such singletons may still be running after a recovery, restore or reinstallation. The value is fixed when `term`
-    begins.
-    """
+    """The value of `RaftView.may_lack_start` when `term` began."""
 
 
 class Election(msgspec.Struct, frozen=True):
@@ -195,26 +181,17 @@ _NEW: Final = Election()
 
 
 class ElectionCoordinator:
-    """The election coordinator: decides which candidate may run each singleton, and for how long.
-
-    Call `observe` before each decision. The argument `table` contains the holders that the Raft log records.
-    """
+    """Call `observe` before each decision. The argument `table` contains the holders that the Raft log records."""
 
     def __init__(self, vote_refusal_period: Milliseconds, limits: NamespaceLimits = NamespaceLimits()) -> None:  # noqa: B008
-        """Create the coordinator.
-
-        `vote_refusal_period` is how long a voter may refuse to elect a new leader after hearing from the current one.
-        """
+        """Create the coordinator. `granted_until` explains `vote_refusal_period`."""
         self._vote_refusal_period = vote_refusal_period
         self._limits = limits
         self.leadership = Leadership()
         self.elections: dict[str, Election] = {}
 
     def observe(self, raft: RaftView) -> None:
-        """Reset the in-memory state of all singleton elections if this member has just become the Raft leader.
-
-        The waiting candidates are kept.
-        """
+        """Reset the in-memory state of all singleton elections if this member has just become the Raft leader."""
         if raft.leads and raft.term != self.leadership.term:
             self.leadership = Leadership(raft.term, raft.now, may_lack_start=raft.may_lack_start)
             self.elections = {
@@ -294,13 +271,7 @@ class ElectionCoordinator:
             self._change(name, waiting=left)
 
     def answers(self, raft: RaftView, table: ElectionTable, name: str) -> Mapping[bytes, Grant | PreviousStart]:
-        """Return the responses that are ready for waiting candidates.
-
-        A chosen candidate gets a `Grant`. A candidate gets a `PreviousStart` if its container was the holder
-        before it restarted.
-
-        The keys of the result are the candidates' key digests. Those candidates are removed from the waiting list.
-        """
+        """Remove the waiting candidates for which `join` now has a response. Return these responses by key digest."""
         keys = {each.candidate.key_digest: each.candidate for each in self._of(name).waiting}
         found = {key: known for key, each in keys.items() if (known := self._find_start(table, name, each)) is not None}
         for key, known in found.items():

@@ -44,10 +44,7 @@ _INTERVAL_S: Final = 0.2
 _MAX_READS: Final = 10
 """Maximum number of pods to read from the Kubernetes API in one check for crashed singletons."""
 _BACKOFF_FACTOR: Final = 0.1
-"""Back-off factor for reading the pod of a singleton that may have crashed.
-
-The delay before the next read is this fraction of the time for which the crash has been suspected.
-"""
+"""The delay before a pod's next read is this fraction of the time for which the crash has been suspected."""
 _MAX_DELAY_S: Final = 10.0
 """Maximum delay in seconds before the pod of a possibly crashed singleton is read again."""
 _FORBIDDEN_S: Final = 60.0
@@ -57,14 +54,10 @@ log = logging.getLogger(__name__)
 
 
 class Silence(msgspec.Struct):
-    """Schedule for checking the pod of a singleton that has stopped renewing its lease.
-
-    Times are seconds on the event loop's clock.
-    """
+    """When to read the pod of a singleton that has stopped renewing its lease, in seconds of `loop_time`."""
 
     since: float
     read_at: float
-    """Time at which the program's pod is read next."""
 
 
 def setup(context: Context, elections: Elections) -> None:

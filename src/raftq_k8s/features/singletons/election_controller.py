@@ -82,10 +82,7 @@ class _Requests:
         self.candidates: dict[bytes, _JoinAnswer] = {}
         """Pending answers to `join` requests, by the digest of the candidate's key."""
         self.enqueued = asyncio.Event()
-        """Event that wakes this election's background task.
-
-        It is set when a candidate, holder or Raft leader changes.
-        """
+        """Wakes the task `serving` when a candidate, the holder or the Raft leader changes."""
         self.serving: asyncio.Task[None] | None = None
         self.held: set[asyncio.Future[None]] = set()
         """Futures of the waiting `renew` and `move` requests. Completing a future ends the wait of its request."""
@@ -100,10 +97,7 @@ class Elections:
         clock: Callable[[], Instant] = boottime,
         limits: NamespaceLimits = NamespaceLimits(),  # noqa: B008 (it is frozen)
     ) -> None:
-        """Create the controller. It calls the functions in `on_started` when this member allows a singleton to start.
-
-        `vote_refusal_period` is how long a voter may refuse to elect a new leader after hearing from the current one.
-        """
+        """Create the controller. It calls each of `on_started` when this member allows a singleton to start."""
         self.runs = RunCounts()
         self.may_watch_pods: dict[str, bool] = {}
         """Whether the agents have the RBAC permission to watch pods, by namespace. `WatchPermissions` fills it."""
@@ -286,10 +280,7 @@ class Elections:
         )
 
     async def _serve(self, name: str, requests: _Requests) -> None:
-        """Run one singleton's election: choose the holder and answer `join` requests.
-
-        Return when no request is left.
-        """
+        """Choose the holder and answer `join` requests, until no request is left."""
         while requests.candidates:
             requests.enqueued.clear()
             raft = self._observe()
