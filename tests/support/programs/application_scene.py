@@ -18,6 +18,14 @@ ME = "raftq-0@here"
 SOMEONE = ProgramIdentity()
 
 
+class FakeState(ClusterFlags):
+    """The part of a node's `state` that records the holder of the application lease."""
+
+    @property
+    def application(self):
+        return self.snapshot.application
+
+
 class FakeNode:
     def __init__(self):
         self.state = self
@@ -37,7 +45,7 @@ class FakeNode:
 
     @property
     def application(self):
-        return self._log.application
+        return self._log.snapshot.application
 
     @property
     def latest_application_term(self):

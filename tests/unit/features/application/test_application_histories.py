@@ -76,7 +76,7 @@ class Agent(ModelMember):
             *(self.clock(), self.term, leads, self.leads_until, self.world.first_term, self.log.snapshot.latest_term),
             leader=self.world.leader.name,
             applied=True,
-            holder=self.log.application,
+            holder=self.log.snapshot.application,
         )
 
     def watch(self):

@@ -20,7 +20,7 @@ from raftq_k8s.features.lease import CLOCK_RATE_MARGIN, LeaseDeadlines
 from raftq_k8s.node.errors import NoLeader, OutcomeUnknown
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
-from raftq_k8s.state.machine import ClusterFlags
+from tests.support.programs.application_scene import FakeState
 
 LEASE = 3000.0
 STOPS_WITHIN = 3000
@@ -42,7 +42,7 @@ class Node:
     def __init__(self, world):
         self.world = world
         self.read_upto = 0
-        self.state = ClusterFlags()
+        self.state = FakeState()
 
     def follow_log(self, upto):
         for index in range(self.read_upto, upto):

@@ -10,7 +10,7 @@ from raftq_k8s.features.application.program_record import ProgramRecord
 from raftq_k8s.node.errors import NoLeader
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state.commands import MAX_REASON_LENGTH, ApplicationStarting, ApplicationStopped, decode, encode
-from raftq_k8s.state.machine import ClusterFlags
+from tests.support.programs.application_scene import FakeState
 
 FIRST = ProgramIdentity("first", "uid/worker", 5.0)
 NEXT_INSTANCE = ProgramIdentity("next", "uid/worker", 6.0)
@@ -18,7 +18,7 @@ NEXT_INSTANCE = ProgramIdentity("next", "uid/worker", 6.0)
 
 class FakeNode:
     def __init__(self):
-        self.state = ClusterFlags()
+        self.state = FakeState()
         self.term = self.leader_term = 8
         self.submitted = []
         self.meanwhile = []
