@@ -39,7 +39,7 @@ def test_notes_are_those_of_the_version_with_paragraphs_in_one_line() -> None:
 
 
 def test_steps_keep_their_lists_and_commands() -> None:
-    steps = "1. One.\n2. Two:\n\n    - This.\n    - That.\n\n    ```sh\n    kubectl get \\\n        pods\n    ls\n    ```\n"
+    steps = "1. One.\n2. Two:\n\n    - This.\n    - That.\n\n    ```sh\n    df \\\n        -h\n    ls\n    ```\n"
     assert notes(f"## 1.0.0\n{steps}", "1.0.0") == steps
 
 
