@@ -1,4 +1,4 @@
-"""Operating system support for the agent: port checks, logging, and restarting in place."""
+"""Operating system support for the agent: port checks, logging, reaping orphans, and restarting in place."""
 
 import asyncio
 import errno
@@ -11,7 +11,8 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import NamedTuple, NoReturn, TypeAlias
 
 from pythonjsonlogger.core import RESERVED_ATTRS
@@ -21,6 +22,9 @@ from raftq_k8s.api.agent import OperationRefused
 from raftq_k8s.config.settings import ConfigError, LogFormat, LogLevel
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.util import nonblocking_output
+from raftq_k8s.util.processes import children
+
+_REAP_INTERVAL_S = 1.0
 
 log = logging.getLogger(__name__)
 
@@ -148,6 +152,35 @@ def _json_formatter() -> logging.Formatter:
         json_ensure_ascii=False,
         json_serializer=json.dumps,
     )
+
+
+async def reap_orphans() -> None:
+    """Reap zombie child processes once a second, until cancelled.
+
+    The kernel makes orphans children of PID 1, which is the agent when it runs in a container. Hooks and `kubectl exec`
+    can leave orphans behind. Without reaping, each call of such a hook would add a zombie to the process table.
+
+    A child is reaped only if it was already a zombie a second earlier. This gives the event loop time to collect the
+    exit codes of the processes that it started.
+    """
+    ended: set[int] = set()
+    while True:
+        earlier, ended = ended, set(filter(_has_ended, children()))
+        _reap(earlier & ended)
+        await asyncio.sleep(_REAP_INTERVAL_S)
+
+
+def _reap(zombies: set[int]) -> None:
+    for child in zombies:
+        with suppress(ChildProcessError):
+            os.waitpid(child, os.WNOHANG)
+
+
+def _has_ended(process: int) -> bool:
+    try:
+        return Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
+    except OSError:
+        return False
 
 
 RestartWork: TypeAlias = Callable[[], None]

@@ -11,8 +11,7 @@ from raftq_k8s.api import spec
 from raftq_k8s.api.agent import is_health_probe
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.field_docstrings import field_docstrings
-from raftq_k8s.api.http import OPERATIONS
-from raftq_k8s.api.query_parameters import DATA_ACCESS
+from raftq_k8s.api.http import DATA_ACCESS, OPERATIONS
 from raftq_k8s.api.spec import Json, Operation
 from raftq_k8s.api.tls import TLS_PATH
 

@@ -12,9 +12,13 @@ any other respond with `compacted`. Agents of earlier releases neither name thei
 
 import asyncio
 import random
-from collections.abc import AsyncGenerator
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
+from itertools import count
+
+import msgspec
 
 from raftq_k8s.client import http, retries
 from raftq_k8s.client.attempt_outcomes import (
@@ -26,7 +30,8 @@ from raftq_k8s.client.attempt_outcomes import (
     unavailable_kind,
 )
 from raftq_k8s.client.errors import Compacted
-from raftq_k8s.client.http import HttpRequest, HttpResponse, NoResponse, RequestNotSent
+from raftq_k8s.client.http import HttpRequest, HttpResponse, NoResponse, RequestNotSent, ServerSentEvent
+from raftq_k8s.client.models import LeaderInfo, decode
 from raftq_k8s.client.retries import RetryingTransport
 from raftq_k8s.client.retry_policy import RetryBudget, RetrySafety, error_if_none_is_trusted
 from raftq_k8s.client.shared_transport import SharedTransport
@@ -36,6 +41,7 @@ CLUSTER_HEADER = "x-raftq-cluster"
 DISCONNECTED = http.ServerSentEvent("", b"")
 """What `resuming_events` yields when an established stream has ended. A server's events always have a name."""
 
+REVISIONS_PER_CLUSTER = 1024
 _OPEN_TIMEOUT_S = 5.0
 """Seconds to wait for the headers of a response. An agent may first wait 2 seconds for its leader."""
 _RECONNECT_DELAY_S = 0.05
@@ -45,6 +51,38 @@ The delay prevents a busy loop if the servers close every stream.
 """
 _NO_LEADER_DELAY_S = 1.0
 """Longest wait in seconds after the response `no-leader`."""
+_FORGET_LEADER_S = 5.0
+"""Seconds after a broken connection at which the leader counts as unknown, unless an agent has reported since."""
+
+
+class RevisionOrigins:
+    """Remembers in which cluster a client has received a revision, so that a watch cannot continue from it in another.
+
+    Revisions start again in a reinstalled cluster, so the number alone does not tell. Threads may share this object.
+    """
+
+    def __init__(self) -> None:
+        self._order = count()
+        # Each cluster has its own limit, so that reads of a new cluster do not displace the former one's revisions.
+        self._by_cluster: dict[str, deque[tuple[int, int]]] = {}
+
+    def add(self, revision: int | None, cluster: str | None) -> None:
+        """Record a revision. Revision 0 is left out, because it is the empty document of every cluster."""
+        if not revision or not cluster:
+            return
+        if cluster not in self._by_cluster:
+            self._by_cluster.setdefault(cluster, deque(maxlen=REVISIONS_PER_CLUSTER))
+        self._by_cluster[cluster].append((next(self._order), revision))
+
+    def cluster_of(self, revision: int | None) -> str | None:
+        """Return the cluster from which `revision` came most recently, or `None` if that is unknown."""
+        found = [
+            (order, cluster)
+            for cluster, revisions in self._by_cluster.copy().items()
+            for order, known in revisions.copy()
+            if known == revision
+        ]
+        return max(found)[1] if found else None
 
 
 @dataclass
@@ -162,3 +200,44 @@ def _refusal(response: HttpResponse) -> Exception:
         case _:
             reason = f"cannot open the event stream: {response.server} responded with status {response.status}"
             return _StreamUnavailable(PossiblyExecuted(reason))
+
+
+class _LeaderEvent(msgspec.Struct):
+    id: str | None
+    term: int
+    address: str | None = None
+
+
+async def leader_changes(
+    events: AsyncIterator[ServerSentEvent], is_current: Callable[[int], bool]
+) -> AsyncGenerator[LeaderInfo | None, None]:
+    """Yield each new leader in the endless stream `events`, or `None` if the leader is no longer known.
+
+    Events whose term fails `is_current` are ignored.
+    """
+
+    def is_report(event: ServerSentEvent) -> bool:
+        return event.name == "leader" and is_current(decode(event.data, _LeaderEvent).term)
+
+    async def next_report() -> ServerSentEvent:
+        while not is_report(event := await anext(events)):
+            pass
+        return event
+
+    previous = _LeaderEvent(None, term=-1)
+    while True:
+        event = await anext(events)
+        if event is DISCONNECTED and previous.id is not None:
+            reconnecting = asyncio.create_task(next_report())  # a timeout would cancel the connection attempt
+            try:
+                await asyncio.wait([reconnecting], timeout=_FORGET_LEADER_S)
+                if not reconnecting.done():
+                    previous = _LeaderEvent(None, previous.term)
+                    yield None
+                event = await reconnecting
+            finally:
+                reconnecting.cancel()
+                await asyncio.gather(reconnecting, return_exceptions=True)
+        if is_report(event) and (seen := decode(event.data, _LeaderEvent)) != previous:
+            previous = seen
+            yield None if seen.id is None else decode(event.data, LeaderInfo)

@@ -12,15 +12,16 @@ rejection thus ends up alone. After a success, the number doubles again.
 import asyncio
 import contextvars
 import copy
+import os
 import random
+import threading
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from raftq_k8s.client import errors
-from raftq_k8s.client.background_loop import run_in_background
 from raftq_k8s.client.client import Client
 from raftq_k8s.client.models import Value
 from raftq_k8s.client.running_call import refuse_nested_call, running_call
@@ -41,6 +42,9 @@ _KEEP_CONNECTIONS_S = 60.0
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
+
+_loops: dict[int, asyncio.AbstractEventLoop] = {}
+"""The loops by process ID. A parent's loop is kept, because closing it would unregister the parent's sockets."""
 
 
 @dataclass
@@ -146,7 +150,7 @@ class State:
             return await self._complete(lambda data: function(data, *args, **kwargs))
 
         refuse_nested_call()
-        result: _T = run_in_background(complete()).outcome()  # raised there, `SystemExit` would stop the event loop
+        result: _T = _run_in_background(complete()).outcome()  # raised there, `SystemExit` would stop the event loop
         return result
 
     def _keep_connections(self) -> None:
@@ -267,3 +271,28 @@ def _finish(calls: Iterable[_StateCall], error: Exception | None = None) -> None
                 call.error = copy.copy(error)  # each caller adds its own traceback
                 call.error.__cause__ = error
             call.confirmed.set_result(None)
+
+
+def _run_in_background(coroutine: Coroutine[Any, Any, _T]) -> _T:
+    """Run a coroutine with the caller's context variables, and wait for its result. Cancel it after an interruption."""
+    future = asyncio.run_coroutine_threadsafe(coroutine, _own_loop())
+    try:
+        return future.result()
+    finally:
+        future.cancel()
+
+
+def _own_loop() -> asyncio.AbstractEventLoop:
+    """Return this process's loop for synchronous callers. There is no lock that a fork could copy while it is held.
+
+    The loop runs in a daemon thread, so it does not keep the process from exiting. A forked process has lost that
+    thread, and starts its own loop.
+    """
+    if (loop := _loops.get(os.getpid())) is None:
+        new = asyncio.new_event_loop()
+        loop = _loops.setdefault(os.getpid(), new)
+        if loop is new:
+            threading.Thread(target=loop.run_forever, name="raftq-state", daemon=True).start()
+        else:  # another thread was faster
+            new.close()
+    return loop

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 import pytest
 from aiohttp import ClientSession
 
-from raftq_k8s.api import write_queue
+from raftq_k8s.api import document_writer
 from raftq_k8s.api.connections import Connection
-from raftq_k8s.api.write_queue import SMALL_BODY_BYTES, WriteQueue
+from raftq_k8s.api.document_writer import SMALL_BODY_BYTES, WriteQueue
 from raftq_k8s.node.errors import NoLeader, Overloaded, WrongTerm
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.types import Term
@@ -125,7 +125,7 @@ async def test_cancelled_write_leaves_the_queue() -> None:
 async def test_body_is_checked_only_in_its_turn(
     request_line: str, http: ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(write_queue, "MAX_PENDING_BYTES", 0)
+    monkeypatch.setattr(document_writer, "MAX_PENDING_BYTES", 0)
     method, path = request_line.split()
     for size_bytes, status in (SMALL_BODY_BYTES, 400), (SMALL_BODY_BYTES + 1, 429):
         async with http.request(method, f"/v1/{path}", data=b"x" * size_bytes) as response:

@@ -7,9 +7,8 @@ from contextlib import aclosing
 import pytest
 
 from raftq_k8s.client import Unreachable
-from raftq_k8s.client.event_streams import DISCONNECTED
+from raftq_k8s.client.event_streams import DISCONNECTED, leader_changes
 from raftq_k8s.client.http import ServerSentEvent
-from raftq_k8s.client.leader_events import leader_changes
 from tests.support import fake_time
 
 TERM = 4

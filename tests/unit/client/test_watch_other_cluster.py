@@ -8,7 +8,7 @@ from aiohttp import ClientSession
 
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.client import Client, Compacted
-from raftq_k8s.client.revision_origins import REVISIONS_PER_CLUSTER, RevisionOrigins
+from raftq_k8s.client.event_streams import REVISIONS_PER_CLUSTER, RevisionOrigins
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId

@@ -51,7 +51,7 @@ from raftq_k8s.controllers.handover.health_history import ROLE_CHANGE_S
 from raftq_k8s.controllers.handover.transfer_target import READY, UNSELECTED, Peer, PodHealth, choose_successor
 from raftq_k8s.node.status import TransferCause
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.status.stay_reason import StayReason as StayReason
+from raftq_k8s.status.node import StayReason as StayReason
 from raftq_k8s.util.control_loop import backoff
 
 FIRST_BACK_OFF_S: Final = 10.0

@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from raftq_k8s.raft.types import ClusterId, MemberId
+from raftq_k8s.status.node import StayReason
 from raftq_k8s.status.routing import DirectRouteReport, PortReport
-from raftq_k8s.status.stay_reason import StayReason
 from raftq_k8s.status.verdict.facts import ClusterView, HealthReport, Route, RoutingProblem
 
 SEVERAL_CLUSTERS: Final = "several-clusters"
