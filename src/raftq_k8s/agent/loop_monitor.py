@@ -13,6 +13,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.raft.types import Milliseconds
@@ -24,20 +25,16 @@ _LOG_INTERVAL_S = 10.0
 log = logging.getLogger(__name__)
 
 
+@dataclass(eq=False, repr=False)
 class LoopMonitor:
-    def __init__(
-        self,
-        minimum_election_timeout: Milliseconds,
-        *,
-        clock: Callable[[], float] = time.monotonic,
-        cpu_clock: Callable[[], float] = time.thread_time,
-        sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
-    ) -> None:
-        """Create the monitor. Both clocks return seconds; `cpu_clock` is the CPU time of the event loop's thread."""
-        self._limit_s = minimum_election_timeout / 4 / 1000.0
-        self._clock = clock
-        self._cpu_clock = cpu_clock
-        self._sleep = sleep
+    minimum_election_timeout: Milliseconds
+    clock: Callable[[], float] = time.monotonic
+    cpu_clock: Callable[[], float] = time.thread_time
+    """Returns the CPU time of the event loop's thread. Both clocks return seconds."""
+    sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
+
+    def __post_init__(self) -> None:
+        self._limit_s = self.minimum_election_timeout / 4 / 1000.0
         self._next_log = 0.0
         self._not_logged = 0
         self.lag = Histogram(_BUCKETS_S)
@@ -47,14 +44,14 @@ class LoopMonitor:
     @property
     def stalled_s_ago(self) -> float | None:
         """Seconds since the latest stall ended, or `None` if there has been none."""
-        return None if self._stalled_at is None else round(self._clock() - self._stalled_at, 1)
+        return None if self._stalled_at is None else round(self.clock() - self._stalled_at, 1)
 
     async def run(self) -> None:
         while True:
-            due, cpu_s = self._clock() + 2 * self._limit_s, self._cpu_clock()
-            await self._sleep(2 * self._limit_s)
-            now = self._clock()
-            self._observe(max(0.0, now - due), self._cpu_clock() - cpu_s, now)
+            due, cpu_s = self.clock() + 2 * self._limit_s, self.cpu_clock()
+            await self.sleep(2 * self._limit_s)
+            now = self.clock()
+            self._observe(max(0.0, now - due), self.cpu_clock() - cpu_s, now)
 
     def _observe(self, lag_s: float, cpu_s: float, now: float) -> None:
         self.lag.observe(lag_s)

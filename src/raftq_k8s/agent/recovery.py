@@ -76,9 +76,9 @@ class LocalAgentOperations:
         """
         status = self.node.status()
         if status.cluster != old:
+            own = "no cluster yet" if status.cluster is None else f"cluster {status.cluster}"
             raise OperationRefused(
-                f"cannot recover cluster {old}, because this member belongs to {_describe(status.cluster)}; nothing "
-                "was changed"
+                f"cannot recover cluster {old}, because this member belongs to {own}; nothing was changed"
             )
         self._check_leaderless(status)
         if status.fenced is None and status.waiting_for not in (None, self.node.document_differs):
@@ -180,7 +180,3 @@ class LocalAgentOperations:
                 f"{found}; recovery is only for a permanently lost quorum, and is allowed after "
                 f"{required_ms / 1000:g} s without a leader; nothing was changed"
             )
-
-
-def _describe(cluster: ClusterId | None) -> str:
-    return f"cluster {cluster}" if cluster is not None else "no cluster yet"

@@ -7,6 +7,7 @@ addresses that it knows from Raft. `GET /v1/cluster`, the web UI and the CLI all
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 import msgspec
@@ -311,31 +312,30 @@ def _summarize_member(
 # ---------------------------------------------------------------------------------------------------------- collecting
 
 
+@dataclass(eq=False, repr=False)
 class Collector:
     """Queries the other members over HTTP, and builds a `ClusterView` from their responses and this agent's status.
 
     Use it as an async context manager. It remembers each member's last report between calls of `collect`.
     """
 
-    def __init__(
-        self, own_answer: Callable[[], Answer], confirm_label: Callable[[], Awaitable[bool]], members: MemberClient
-    ) -> None:
-        """Create a collector. `own_answer` returns this agent's own status. See `AgentParts.confirm_label`."""
-        self._own_answer = own_answer
-        self._confirm_label = confirm_label
-        self._members = members
+    own_answer: Callable[[], Answer]
+    confirm_label: Callable[[], Awaitable[bool]]
+    client: MemberClient
+
+    def __post_init__(self) -> None:
         self._answers: dict[MemberId, Answer] = {}
         self._problems: dict[MemberId, str] = {}
         self._requests: dict[MemberId, asyncio.Task[None]] = {}
 
     async def __aenter__(self) -> "Collector":
-        await self._members.__aenter__()
+        await self.client.__aenter__()
         return self
 
     async def __aexit__(self, *_: object) -> None:
         for request in self._requests.values():
             request.cancel()
-        await self._members.__aexit__()
+        await self.client.__aexit__()
 
     async def collect(self, wait_s: float, credentials: Credentials | None) -> ClusterView:
         """Query the other members for up to `wait_s`, and return the cluster view.
@@ -343,7 +343,7 @@ class Collector:
         For a member that does not respond in time, the view uses its previous report, unless this agent knows no
         leader. That report might name one that has failed since.
         """
-        own = self._own_answer()
+        own = self.own_answer()
         members = {member.name: member for member in own.members}
         for name in self._answers.keys() - members.keys():  # removed from the cluster
             del self._answers[name]
@@ -353,10 +353,10 @@ class Collector:
                     self._ask(member, own.status.cluster, credentials), name=f"status of {name}"
                 )
         wait_until = loop_time() + wait_s
-        is_label_confirmed = await self._confirm_label()
+        is_label_confirmed = await self.confirm_label()
         if self._requests:
             await asyncio.wait(self._requests.values(), timeout=max(0.0, wait_until - loop_time()))
-        own = self._own_answer()
+        own = self.own_answer()
         self._answers[own.status.member] = own if is_label_confirmed else own.without_claim()
         usable = self._answers if own.status.leader is not None else {}
         silent = {name: "the member has not responded yet" for name in self._requests if name not in usable}
@@ -367,7 +367,7 @@ class Collector:
         try:
             if member.http_address is None:
                 raise ValueError("the member's HTTP address is unknown")
-            address, get = member.http_address, self._members.get_json
+            address, get = member.http_address, self.client.get_json
             status = await get(address, "/v1/status", StatusReport, credentials)
             if status.member not in (name, ""):  # a member reports an empty name until it has started
                 raise ValueError(f"another member, {status.member}, responded at this member's address")
@@ -377,10 +377,8 @@ class Collector:
             if status.role is RaftRole.LEADER:
                 members = (await get(address, "/v1/members", _MemberReports, credentials)).members
             failovers: Sequence[Failover] = before.failovers if before else ()
-            if before is None or (before.status.leader_changes, before.status.leader) != (
-                status.leader_changes,
-                status.leader,
-            ):
+            known = before and (before.status.leader_changes, before.status.leader)
+            if known != (status.leader_changes, status.leader):
                 failovers = (await get(address, "/v1/history", _FailoverReports, credentials)).failovers
         except REQUEST_ERRORS as error:
             self._problems[name] = describe_failure(error)

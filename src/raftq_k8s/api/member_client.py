@@ -25,6 +25,7 @@ import msgspec
 from aiohttp import hdrs, web
 from yarl import URL
 
+from raftq_k8s.api.tls import HttpTls
 from raftq_k8s.controllers.handover.peer_health import CHECK_API_PARAMETER, PeerHealth
 from raftq_k8s.transport.dialer import UncachedResolver
 from raftq_k8s.util.tls_files import describe_tls_error
@@ -40,15 +41,6 @@ _NOT_TLS: Final = frozenset({"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PA
 """The reasons that different versions of OpenSSL give when a server answers the handshake with plain HTTP."""
 
 _T = TypeVar("_T")
-
-
-class MemberTls(Protocol):
-    """How this agent verifies other members. `HttpTls` implements this protocol."""
-
-    server_name: str | None
-    only: bool
-
-    def client_context(self) -> ssl.SSLContext: ...
 
 
 class ReachedPeers(Protocol):
@@ -92,7 +84,7 @@ class UnexpectedStatus(ValueError):
 class MemberClient:
     """An HTTP client for requests to other members. Use it as an async context manager."""
 
-    def __init__(self, tls: MemberTls | None, peers: ReachedPeers | None) -> None:
+    def __init__(self, tls: HttpTls | None, peers: ReachedPeers | None) -> None:
         self._tls = tls
         self._peers = peers
 
@@ -171,7 +163,7 @@ def describe_failure(error: Exception) -> str:
 
 
 async def ask_peer(
-    address: str, timeout_s: float, tls: MemberTls | None = None, *, peers: ReachedPeers | None, check_api: bool = False
+    address: str, timeout_s: float, tls: HttpTls | None = None, *, peers: ReachedPeers | None, check_api: bool = False
 ) -> PeerHealth | None:
     """Query `/is-application-healthy` of the agent at `address` (`host:port`).
 

@@ -17,8 +17,6 @@ from raftq_k8s.state.json_text import InvalidJson
 PROBLEM_JSON = "application/problem+json"
 RETRY_AFTER = {"Retry-After": "1"}
 
-_encode = msgspec.json.Encoder().encode
-
 
 class Problem(Exception):
     """An error that is sent to the client as problem details.
@@ -48,7 +46,7 @@ class Problem(Exception):
 
     def response(self) -> web.Response:
         headers = {"Content-Type": PROBLEM_JSON, **self.headers}
-        response = web.Response(status=self.status, body=_encode(self._body), headers=headers)
+        response = web.Response(status=self.status, body=msgspec.json.encode(self._body), headers=headers)
         if self._close:
             response.force_close()
         return response
@@ -226,8 +224,6 @@ def precondition_failed(detail: str, members: Mapping[str, object] | None = None
 def _describe_found(key: str | None, found: int) -> str:
     if key is None:
         return f"the write's condition failed: the document is at revision {found}"
-    return (
-        f"the write's condition failed: the key {key!r} is at revision {found}"
-        if found
-        else f"the write's condition failed: there is no key {key!r}"
-    )
+    if not found:
+        return f"the write's condition failed: there is no key {key!r}"
+    return f"the write's condition failed: the key {key!r} is at revision {found}"

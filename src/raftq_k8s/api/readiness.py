@@ -48,11 +48,7 @@ class Readiness:
     def __init__(
         self, raftq: Raftq, list_ready_leaders: ListReadyLeaders | None = None, disk_stall: DiskStall | None = None
     ) -> None:
-        """Create the readiness check.
-
-        `list_ready_leaders` queries Kubernetes for Ready pods with the leader label. Without it, the check assumes that
-        no other pod is the leader.
-        """
+        """Create the check. Without `list_ready_leaders`, it assumes that no other pod is the leader."""
         self._raftq = raftq
         self._disk_stall = disk_stall or DiskStall()
         self._list_ready_leaders = list_ready_leaders

@@ -6,6 +6,8 @@ methods require `Idempotency-Key`, so a retried request takes effect only once. 
 the new one.
 """
 
+from dataclasses import dataclass
+
 import msgspec
 from aiohttp import web
 
@@ -28,16 +30,15 @@ class FinishRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Total number of keys that the uploaded document must have."""
 
 
+@dataclass(eq=False, repr=False)
 class UploadApi:
-    def __init__(self, raftq: Raftq, bodies: BodyReader, writer: DocumentWriter, timeout_s: float) -> None:
-        """Create the handlers.
+    raftq: Raftq
+    bodies: BodyReader
+    writer: DocumentWriter
+    timeout_s: float
+    """Limit on the wait for the upgrade of the cluster version that uploads may first need."""
 
-        Uploads may first need an upgrade of the cluster version. `timeout_s` limits the wait for that upgrade.
-        """
-        self._raftq = raftq
-        self._bodies = bodies
-        self._writer = writer
-        self._timeout_s = timeout_s
+    def __post_init__(self) -> None:
         self._finish_requests = JsonReader(FinishRequest)
 
     @route(
@@ -53,14 +54,14 @@ class UploadApi:
     async def add_keys(self, request: web.BaseRequest) -> web.StreamResponse:
         """Upload some keys of a document that is too large for a single request."""
         await self._prepare(request)
-        body = await self._bodies.read(request)
-        async with self._writer.queue.turn(request, body):
+        body = await self.bodies.read(request)
+        async with self.writer.queue.turn(request, body):
             members = validate_document(body)
             if not is_object(members):
                 detail = "the request body must be a JSON object that contains the keys to add"
                 raise Problem(422, "not-an-object", "Not an object", detail)
-            result = await self._writer.submit(request, commands.UploadKeys(members))
-        return json_response({"revision": result.revision}, headers=self._writer.leader_header())
+            result = await self.writer.submit(request, commands.UploadKeys(members))
+        return json_response({"revision": result.revision}, headers=self.writer.leader_header())
 
     @route(
         "PUT /v1/upload",
@@ -79,8 +80,8 @@ class UploadApi:
         """Finish an upload by replacing the document with the uploaded keys."""
         await self._prepare(request)
         keys = (await self._finish_requests.read(request)).keys
-        result = await self._writer.submit(request, commands.FinishUpload(keys, write_conditions(request, None)))
-        return json_response({"revision": result.revision}, headers=self._writer.leader_header())
+        result = await self.writer.submit(request, commands.FinishUpload(keys, write_conditions(request, None)))
+        return json_response({"revision": result.revision}, headers=self.writer.leader_header())
 
     async def _prepare(self, request: web.BaseRequest) -> None:
         """Make sure that the cluster supports uploads. If the cluster version is below `UPLOAD_VERSION`, upgrade it.
@@ -88,11 +89,11 @@ class UploadApi:
         Only the leader can upgrade the version, so other nodes raise `Redirect` in that case. Raise `Problem` if the
         upgrade does not finish in time. The leader remembers the request, and may still upgrade the version later.
         """
-        redirect_if_asked(self._raftq, request)
-        if self._raftq.members.version >= UPLOAD_VERSION:
+        redirect_if_asked(self.raftq, request)
+        if self.raftq.members.version >= UPLOAD_VERSION:
             return
-        redirect_to_leader(self._raftq, request)
-        if not await self._raftq.members.raise_version(UPLOAD_VERSION, self._timeout_s):
+        redirect_to_leader(self.raftq, request)
+        if not await self.raftq.members.raise_version(UPLOAD_VERSION, self.timeout_s):
             detail = (
                 "cannot enable uploads yet, because they need a higher cluster version. To raise it, all members must "
                 "be up and support uploads, and the cluster must not be paused. No data was changed. The leader may "

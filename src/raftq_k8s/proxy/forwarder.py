@@ -141,11 +141,6 @@ class Forwarder:
     def connections(self) -> int:
         return len(self._waiting) + len(self._hosts)
 
-    @property
-    def limit(self) -> int:
-        """The connection limit, which all ports share."""
-        return self.slots.limit
-
     def listen(self, address: HostPort) -> HostPort:
         """Accept clients at `address`, and return it with the actual port. Raises `OSError`."""
         listeners = sockets.listen(address)

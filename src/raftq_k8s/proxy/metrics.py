@@ -27,7 +27,7 @@ def render_metrics(forwarders: Sequence[Forwarder]) -> str:
             (labels, each.connections) for labels, each in ports
         ],
         ("connection_limit", "Open client connections of all ports together at which new clients are refused"): [
-            ("", each.limit) for each in forwarders[:1]
+            ("", each.slots.limit) for each in forwarders[:1]
         ],
         ("connections_accepted_total", "Accepted client connections"): [
             (labels, each.accepted) for labels, each in ports
