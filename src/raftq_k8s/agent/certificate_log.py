@@ -22,7 +22,6 @@ class CertificateLog:
         """When each message of the past day was logged, by the certificate's name, state and time of expiry."""
 
     async def run(self) -> None:
-        """Check the certificates until cancelled."""
         while True:
             self.check(time.time())
             await asyncio.sleep(_CHECK_INTERVAL_S)

@@ -36,7 +36,6 @@ FILE = "failovers.json"
 MAX_BYTES = 64 << 10
 """The full history of 50 failovers is smaller, so a larger file is treated as invalid."""
 WRITE_DELAY_S = 5.0
-"""Seconds between a change of leader and saving the failover history."""
 
 log = logging.getLogger(__name__)
 

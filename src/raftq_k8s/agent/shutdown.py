@@ -87,7 +87,6 @@ class Shutdown:
         self._task: asyncio.Task[None] | None = None
 
     def begin(self, reason: str) -> "asyncio.Task[None]":
-        """Start the graceful shutdown unless it has already started. Return the task that runs it."""
         if self._task is None:
             log.info("shutting down: %s", reason)
             self._task = asyncio.create_task(self._run_steps(), name="shutdown")
@@ -108,7 +107,6 @@ class Shutdown:
             await self._wait_for_quorum_of_others(must_delay_exit)
 
     async def cancel(self) -> None:
-        """Cancel the graceful shutdown if it is in progress, and wait until its task has stopped."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)

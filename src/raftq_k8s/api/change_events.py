@@ -32,7 +32,6 @@ class ChangeBatch(NamedTuple):
     """Revision up to which `changes` is complete."""
 
     def select(self, after: int, prefix: str) -> "ChangeBatch":
-        """Keep only the changes after the revision `after`, and leave out those of keys without `prefix`."""
         changes = [
             change
             for change in self.changes

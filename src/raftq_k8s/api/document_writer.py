@@ -39,7 +39,6 @@ _SESSION_AND_SEQUENCE = re.compile(r'("?)([0-9]{1,19})/([0-9]{1,19})\1')
 
 class WriteQueue:
     def __init__(self, raft: RaftConfig, timeout_s: float, has_leader: Callable[[], bool]) -> None:
-        """Create a queue in which a write waits for up to `timeout_s`."""
         # A write that a follower forwards is under way for two round trips.
         self._max_active_bytes = 2 * raft.max_inflight_bytes + raft.max_unsynced_bytes
         self._timeout_s = timeout_s

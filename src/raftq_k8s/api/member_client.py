@@ -63,7 +63,6 @@ class Credentials(NamedTuple):
 
     authorization: str
     needs_tls: bool = False
-    """Whether the header must not be sent with plain HTTP."""
 
     @classmethod
     def of_client(cls, request: web.BaseRequest) -> "Credentials":
@@ -120,7 +119,6 @@ class MemberClient:
         return await self._send_to(name, url, credentials)
 
     async def _send_to(self, host: str, url: URL, credentials: Credentials | None) -> aiohttp.ClientResponse:
-        """Send the request for `url` over a connection to `host`."""
         target = url.with_host(host)
         headers = {"Host": url.raw_authority}  # a service mesh recognizes the destination by this header
         if credentials is not None:

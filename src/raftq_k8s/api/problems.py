@@ -71,7 +71,6 @@ def body_too_large(limit_bytes: int) -> Problem:
 
 
 def too_many_connections(members: Mapping[str, object] | None = None) -> Problem:
-    """Return the 503 error for an agent at or near its connection limit. `members` are extra JSON fields."""
     detail = "this agent has too many open connections (see the setting connection_limit): retry later"
     return Problem(
         503, "too-many-connections", "Too many connections", detail, headers=RETRY_AFTER, members=members, close=True

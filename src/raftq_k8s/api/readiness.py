@@ -74,7 +74,6 @@ class Readiness:
         return unready_reason(status, ready_leaders)
 
     async def run(self) -> None:
-        """Call `check` periodically until cancelled."""
         while True:
             await self.check()
             await asyncio.sleep(_CHECK_INTERVAL_S)

@@ -20,8 +20,6 @@ class Succeeded(msgspec.Struct, frozen=True):
 
 
 class Redirected(msgspec.Struct, frozen=True):
-    """The server redirected the request to the leader."""
-
     server: str
     path: str
     """The URL path in the `Location` header.

@@ -98,7 +98,6 @@ class RetryBudget:
         self._min_remaining_s = timeout_s * _MIN_REMAINING_SHARE if safety is RetrySafety.NOT_IDEMPOTENT else 0.0
         self._rounds = 0
         self.possibly_executed = False
-        """Whether an earlier attempt may have taken effect."""
         self.last_error: ClientError = Unreachable(
             "the timeout expired before a request could be sent; use a longer timeout"
         )
@@ -125,7 +124,6 @@ class RetryBudget:
         return self.safety is RetrySafety.NOT_IDEMPOTENT and self._min_remaining_s < self.deadline - now <= took_s
 
     def record_failure(self, outcome: NotExecuted | PossiblyExecuted) -> None:
-        """Update `possibly_executed` and `last_error` after a failed attempt."""
         match outcome, self.safety:
             case NotExecuted(error), _:
                 if not self.possibly_executed:
@@ -163,7 +161,6 @@ class Probe(msgspec.Struct, frozen=True):
     """Ask the other servers in turn for their leader, and move on to the first one whose response is accepted."""
 
     timeout_s: float
-    """Seconds to wait for each server."""
     needs_leader: bool
 
     def accepts(self, outcome: AttemptOutcome) -> bool:

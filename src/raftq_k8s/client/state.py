@@ -91,7 +91,6 @@ class _StateCall:
             self.reusable = {name: found for name, found in reads.items() if name not in self.contended}
 
     def outcome(self) -> Any:
-        """Return the function's result, or raise the call's error."""
         if self.error is not None:
             raise self.error
         return self.result

@@ -124,10 +124,7 @@ def load_config(arguments: Sequence[str], environment: Mapping[str, str]) -> Age
 
 
 def _parse_options(arguments: Sequence[str]) -> dict[str, Any]:
-    """Parse the command-line options, and return their values by setting name.
-
-    Raise `ConfigError` for an unknown or malformed option.
-    """
+    """Return the options' values by setting name. Raise `ConfigError` for an unknown or malformed option."""
     parser = build_parser()
     options, unknown = parser.parse_known_args(arguments)
     if unknown:
@@ -171,7 +168,6 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def _help_width() -> int:
-    """Return the width of the `--help` text in columns."""
     return min(_HELP_WIDTH, shutil.get_terminal_size((_HELP_WIDTH + 1, 0)).columns - 1)
 
 
@@ -181,7 +177,6 @@ class _OneLineParser(argparse.ArgumentParser):
 
 
 def _from_pod(environment: Mapping[str, str]) -> dict[str, Any]:
-    """Return the defaults of the settings `name` and `namespace` that the pod provides."""
     values = {}
     if environment.get("POD_NAME"):
         values["name"] = environment["POD_NAME"]

@@ -56,7 +56,6 @@ class _End:
     held: bytes = b""
     """The bytes that the socket has not accepted yet."""
     events: int = _UNWATCHED
-    """The events for which the poller watches the socket."""
     error: int = 0
     """The first error. The kernel reports it only once, and then pretends that the stream has ended normally."""
     is_drained: bool = False

@@ -8,4 +8,3 @@ RUN_OPTIONS = (
     *("--lease", "--on-outage", "--stop-signal", "--stop-timeout", "--health-check"),
     *("--probes", "--readiness-port", "--trial"),
 )
-"""The options of `raftq run` itself. Agent settings are not included."""
