@@ -24,8 +24,7 @@ from raftq_k8s.controllers.pod_model import pod_ordinal
 from raftq_k8s.kube.errors import KubeBusy, KubeError
 from raftq_k8s.kube.objects import StatefulSet
 from raftq_k8s.kube.resources import POD_METADATA, STATEFUL_SETS
-from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.node.events.bus import RaftEvent
 from raftq_k8s.raft.types import MemberId
 

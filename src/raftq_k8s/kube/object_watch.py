@@ -21,17 +21,18 @@ import asyncio
 import contextlib
 import logging
 import random
+import sys
 from collections.abc import Callable
+from functools import cache
 from typing import Final, Generic, TypeVar
 
 import msgspec
 
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeRejected, KubeUnreachable
-from raftq_k8s.kube.heap import trim_heap
 from raftq_k8s.kube.objects import ResourceVersion
 from raftq_k8s.kube.resources import Resource
-from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import RetryDelays
 from raftq_k8s.kube.timeouts import CONNECT_LIMIT_S
 from raftq_k8s.kube.watch_events import WatchEvent
 from raftq_k8s.util.control_loop import ControlLoop
@@ -169,3 +170,24 @@ class ObjectWatch(Generic[_Model]):
             )
         failures = self._rejections if isinstance(error, KubeRejected) else self._loop
         return max(self._timings.delays.after_failure(failures, error), error.retry_after_s if error else 0.0)
+
+
+def trim_heap() -> None:
+    """Release the free pages of the C heap, so that idle TLS connections need less memory. Only glibc supports this.
+
+    uvloop allocates a buffer of 256 KiB for each TLS connection, of which a watch uses only the first few pages. The
+    other pages cost nothing if they have never been written to. However, malloc usually places the buffer on pages that
+    the previous handshake has used and freed, and these then stay resident for as long as the connection is open.
+    """
+    if (malloc_trim := _find_malloc_trim()) is not None:
+        malloc_trim(0)
+
+
+@cache
+def _find_malloc_trim() -> Callable[[int], int] | None:
+    import ctypes  # it needs 0.3 MiB, and most agents have no such watch
+
+    function = getattr(ctypes.CDLL(None), "malloc_trim", None) if sys.platform == "linux" else None
+    if function is not None:
+        function.argtypes = [ctypes.c_size_t]
+    return function

@@ -383,3 +383,34 @@ class Document:
             # One change more than the history keeps is enough to mark this revision as incomplete.
             for key, value in draft.steps[-MAX_CHANGES - 1 :]:
                 self.changes.add(index, key, value)
+
+
+class Upload:
+    """The upload of a document that is too large for one entry of the log.
+
+    The entries of an upload add keys to a second document, which readers cannot see, and the last entry replaces the
+    current document with it. So readers see either the old document or the new one, and an interrupted upload changes
+    nothing. An upload belongs to a client session. It is dropped when that session is closed or expires, or when
+    another session begins an upload. There is only one upload at a time, because each member keeps it in memory.
+    """
+
+    def __init__(self, session: int, limit_bytes: int) -> None:
+        self.session = session
+        self.document = Document(limit_bytes)
+
+    def apply(self, index: Index, command: commands.UploadCommand, replaced: Document) -> DocumentResult:
+        """Add the keys of `UploadKeys`. For `FinishUpload`, move all keys into the document `replaced`.
+
+        The result is a `RevisionMismatch` if a condition fails or the number of keys is wrong. In the second case,
+        `found` is the actual number of keys, and `condition` is the number of conditions.
+        """
+        match command:
+            case commands.UploadKeys(members):
+                return self.document.add_members(index, members)
+            case commands.FinishUpload(keys, conditions):  # pragma: no branch
+                for number, condition in enumerate(conditions):
+                    if not condition.holds(replaced.revision):
+                        return RevisionMismatch(index, replaced.revision, number)
+                if (found := self.document.key_count) != keys:
+                    return RevisionMismatch(index, found, len(conditions))
+                return replaced.replace_by(index, self.document)

@@ -23,7 +23,14 @@ import msgspec
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state import commands
 from raftq_k8s.state.commands import DeleteKey, PatchDocument, PutKey, PutKeyIf, ReplaceDocument, Transaction
-from raftq_k8s.state.document import MAX_DOCUMENT_BYTES, ChangeHistory, Document, DocumentSnapshot, UnreadableCommand
+from raftq_k8s.state.document import (
+    MAX_DOCUMENT_BYTES,
+    ChangeHistory,
+    Document,
+    DocumentSnapshot,
+    UnreadableCommand,
+    Upload,
+)
 from raftq_k8s.state.elections import ElectionsSnapshot, ElectionTable
 from raftq_k8s.state.legacy_tags import with_todays_replies
 from raftq_k8s.state.sessions import (
@@ -34,7 +41,6 @@ from raftq_k8s.state.sessions import (
     SessionsSnapshot,
     SessionTable,
 )
-from raftq_k8s.state.upload import Upload, is_finished
 
 # -------------------------------------------------------------------------------------------------------- cluster flags
 
@@ -203,7 +209,7 @@ class StateMachine:
         if self._upload is None or self._upload.session != session:
             self._upload = Upload(session, self.document.limit_bytes)
         result = self._upload.apply(index, command, self.document)
-        if is_finished(command, result):
+        if isinstance(command, commands.FinishUpload) and isinstance(result, commands.Applied):
             self._upload = None
         return result
 

@@ -11,8 +11,10 @@ the snapshot's metadata covers them.
 All of this code runs on the storage thread. `sqlite.py` manages the thread, its queue and the futures.
 """
 
+import math
 import secrets
 import sqlite3
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -29,7 +31,6 @@ from raftq_k8s.storage.contents import read_contents, restored_state
 from raftq_k8s.storage.disk_space import RESERVE_BYTES, DiskReserve, is_disk_full, is_failed_sync
 from raftq_k8s.storage.integrity import BatchNumber, DurablePosition, WatermarkFile
 from raftq_k8s.storage.migrations import DataLost, migrate
-from raftq_k8s.storage.operation_timer import OperationTimer
 from raftq_k8s.storage.permissions import check_access, share_with_group
 from raftq_k8s.storage.schema import DamagedRecord, LogBase, Statement, VolumeOwner
 from raftq_k8s.storage.volume import PLENTY_BYTES, DiskSpace, VolumeLocked, VolumeUnusable, check_compaction
@@ -45,6 +46,41 @@ and stall writes (see `checkpoint_bytes`).
 """
 
 _PAGE_BYTES = 4096
+
+
+class OperationTimer:
+    """Measures how long the storage thread has been waiting for its disk.
+
+    Each operation is timed separately, so that a long series of them on a slow disk is no stall. Only the storage
+    thread calls the methods. Any thread may read `wait_s`.
+    """
+
+    def __init__(self) -> None:
+        self._started_at = math.inf
+        self._failing_since = math.inf
+
+    @property
+    def wait_s(self) -> float:
+        """Seconds since the current operation began, or since the probes began to fail. Otherwise 0."""
+        return max(0.0, time.monotonic() - min(self._started_at, self._failing_since))
+
+    @property
+    def is_failing(self) -> bool:
+        return self._failing_since < math.inf
+
+    def start(self) -> None:
+        """Begin to time an operation. The previous one has ended."""
+        self._started_at = time.monotonic()
+
+    def stop(self) -> None:
+        self._started_at = math.inf
+
+    def record_failure(self) -> None:
+        """Treat the current operation as unfinished until `record_success` is called."""
+        self._failing_since = min(self._failing_since, self._started_at)
+
+    def record_success(self) -> None:
+        self._failing_since = math.inf
 
 
 class Database:

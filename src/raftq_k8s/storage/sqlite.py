@@ -21,9 +21,8 @@ import msgspec
 from raftq_k8s.raft.messages import Entry
 from raftq_k8s.raft.persistence import Restored, Write
 from raftq_k8s.raft.types import Index, MemberId
-from raftq_k8s.storage.database import Database
+from raftq_k8s.storage.database import Database, OperationTimer
 from raftq_k8s.storage.disk_space import IDLE_S, RESERVE_BYTES, GarbagePace, is_disk_full
-from raftq_k8s.storage.operation_timer import OperationTimer
 from raftq_k8s.storage.volume import PLENTY_BYTES, DiskFull, DiskSpace, VolumeUnusable, WriteFailed
 
 MAX_BATCH_WRITES = 256

@@ -18,8 +18,7 @@ from raftq_k8s.node.transport import PeerMessage
 from raftq_k8s.raft.membership import Hello, Rejection
 from raftq_k8s.transport import frames
 from raftq_k8s.transport.authentication import Certificate
-from raftq_k8s.transport.frames import CloseCode, Frame, InvalidFrame, SendQueue
-from raftq_k8s.transport.relay import RelayMessage
+from raftq_k8s.transport.frames import CloseCode, Frame, InvalidFrame, RelayMessage, SendQueue
 
 WebSocket: TypeAlias = ClientWebSocketResponse | WebSocketResponse
 

@@ -9,13 +9,13 @@ import struct
 from collections import deque
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import TypeAlias
+from typing import Protocol, TypeAlias
 
 import msgspec
 
 from raftq_k8s.node.transport import PeerMessage
 from raftq_k8s.raft.membership import Hello, Rejection
-from raftq_k8s.transport.relay import RelayMessage
+from raftq_k8s.raft.types import MemberId
 
 MAX_MESSAGE_BYTES = 4 << 20
 TARGET_FRAME_BYTES = 256 << 10
@@ -27,6 +27,29 @@ MAX_FRAME_BYTES = MAX_MESSAGE_BYTES + TARGET_FRAME_BYTES + 1024
 
 MAX_QUEUE_BYTES = 16 << 20
 MAX_QUEUE_MESSAGES = 1 << 14
+
+
+class RelayMessage(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="relay"):
+    """A message that travels over the members' connection but is not meant for the Raft node.
+
+    The transport does not interpret its payload. It sends the message only to peers that support `RELAY_VERSION`,
+    because older peers would close the connection.
+    """
+
+    source: MemberId
+    destination: MemberId
+    payload: bytes
+
+
+class RelayReceiver(Protocol):
+    """The callbacks through which the transport delivers relayed messages. Neither of them blocks."""
+
+    def receive(self, sender: MemberId, payload: bytes) -> None:
+        """Handle a message from another member. Raise `ValueError` if the payload is invalid."""
+
+    def peer_lost(self, peer: MemberId) -> None:
+        """Handle the loss of the last connection to a member. Messages to and from it may have been lost."""
+
 
 Frame: TypeAlias = list[Hello | PeerMessage | RelayMessage]
 

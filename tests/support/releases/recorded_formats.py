@@ -57,7 +57,7 @@ from raftq_k8s.state.machine import SNAPSHOT_FORMAT, StateMachine
 from raftq_k8s.storage import schema
 from raftq_k8s.storage.database import Database
 from raftq_k8s.transport.authentication import DIALER, LISTENER, _proof
-from raftq_k8s.transport.relay import RelayMessage
+from raftq_k8s.transport.frames import RelayMessage
 from tests.support.paths import REPOSITORY
 
 FOLDER = REPOSITORY / "tests" / "compatibility" / "formats"

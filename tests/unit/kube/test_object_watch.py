@@ -11,7 +11,7 @@ from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.errors import KubeBusy, error_for_status
 from raftq_k8s.kube.object_watch import ObjectWatch, ObjectWatchTimings
 from raftq_k8s.kube.resources import PODS
-from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import RetryDelays
 from tests.support.kube.cluster_authority import ClusterAuthority
 from tests.support.kube.fake_kube_api import FakeKubeApi
 

@@ -7,9 +7,8 @@ from collections import deque
 import pytest
 
 from raftq_k8s.kube import runtime
-from raftq_k8s.kube.errors import KubeBusy, KubeConflict, KubeForbidden, KubeUnreachable
-from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import Manager, Reconciler, Result
+from raftq_k8s.kube.errors import KubeBusy, KubeConflict, KubeError, KubeForbidden, KubeUnauthorized, KubeUnreachable
+from raftq_k8s.kube.runtime import Manager, Reconciler, Result, RetryDelays
 from raftq_k8s.util import control_loop
 from tests.support.waiting import until
 
@@ -182,3 +181,16 @@ async def test_cancelled_manager_waits_until_its_controllers_have_stopped():
     running.cancel()
     await asyncio.wait([running])
     assert set(stopped) == {removed, kept}
+
+
+@pytest.mark.parametrize(("error", "longest_s"), [(KubeUnreachable(), 0.8), (None, 0.8), (KubeForbidden(), 10.0)])
+def test_rejected_requests_are_repeated_less_often(error: KubeError | None, longest_s: float) -> None:
+    loop, delays = control_loop.ControlLoop(logging.getLogger()), RetryDelays()
+    last_s = [delays.after_failure(loop, error) for _ in range(9)][-1]
+    assert 0.75 * longest_s <= last_s <= longest_s
+
+
+@pytest.mark.parametrize(("error", "first_s"), [(KubeForbidden(), 1.0), (KubeUnauthorized(), 0.1)])
+def test_long_delays_can_be_limited_to_one_kind_of_rejection(error: KubeError, first_s: float) -> None:
+    delay_s = RetryDelays(rejection=KubeForbidden).after_failure(control_loop.ControlLoop(logging.getLogger()), error)
+    assert 0.75 * first_s <= delay_s <= first_s

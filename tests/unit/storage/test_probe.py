@@ -7,10 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftq_k8s.storage import operation_timer, sqlite
-from raftq_k8s.storage.database import Database
+from raftq_k8s.storage import sqlite
+from raftq_k8s.storage.database import Database, OperationTimer
 from raftq_k8s.storage.integrity import WatermarkFile
-from raftq_k8s.storage.operation_timer import OperationTimer
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import WriteFailed
 from tests.support.raft.faulty_disk import FaultyDisk
@@ -21,7 +20,7 @@ from tests.support.waiting import eventually
 @pytest.fixture
 def clock(monkeypatch):
     clock = SimpleNamespace(now=0.0)
-    monkeypatch.setattr(operation_timer, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    monkeypatch.setattr("raftq_k8s.storage.database.time", SimpleNamespace(monotonic=lambda: clock.now))
     return clock
 
 

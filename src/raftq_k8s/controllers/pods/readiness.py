@@ -30,8 +30,7 @@ from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeBusy, KubeError
 from raftq_k8s.kube.objects import ContainerPort, Pod
 from raftq_k8s.kube.resources import PODS
-from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.status.routing import Outage
 

@@ -13,6 +13,8 @@ from functools import partial
 from typing import Final
 
 from raftq_k8s.controllers.context import Context
+from raftq_k8s.controllers.handover.peer_health import PeerHealth
+from raftq_k8s.controllers.handover.successors import SHORT_WAIT_S
 from raftq_k8s.controllers.own_address import OwnRoute
 from raftq_k8s.controllers.pod_model import LeaderAnnotations
 from raftq_k8s.controllers.pods.readiness import PodReadiness
@@ -27,8 +29,7 @@ from raftq_k8s.controllers.routing.slices import REPAIR_S, OwnSlices, Slices
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid
 from raftq_k8s.kube.objects import Service
 from raftq_k8s.kube.resources import managed_by
-from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.kube.slice_writes import MANAGER, WriteSlice
 from raftq_k8s.node.serving_role import Leading
 from raftq_k8s.raft.types import MemberId, Term
@@ -37,6 +38,7 @@ from raftq_k8s.util.control_loop import all_completed, loop_time
 FIRST_POLL_S: Final = 0.1
 LONGEST_POLL_S: Final = 2.0
 """Limits of the interval at which a member reads the slices while it waits to withdraw a copy."""
+_PREDECESSOR_POLL_S: Final = 0.2
 
 log = logging.getLogger(__name__)
 
@@ -247,3 +249,44 @@ def _only_fences(decision: RouteDecision) -> bool:
     return decision is None or (
         isinstance(decision, WriteSlice) and decision.endpoints == (decision.on.endpoints or ())
     )
+
+
+def keeps_serving(answer: PeerHealth | None) -> bool:
+    """Return whether an agent's answer shows a working application in a pod that is not shutting down."""
+    if answer is None:
+        return False
+    listens = not answer.listeners.lost and not answer.silent_ports
+    return answer.application_healthy and answer.may_lead and answer.pod_ready is True and listens
+
+
+class Predecessor:
+    """Tells a new leader whether the pod that still has the label keeps serving its clients.
+
+    While that pod serves, the label can wait for a slow bridge, and no connection fails. After a crash, a deletion or
+    the loss of a node, waiting could lengthen the outage. Kubernetes reports those late, and only the former leader
+    knows why it has handed over, so the new leader asks that pod's agent. A pod whose agent does not answer in time
+    does not serve.
+    """
+
+    def __init__(self, context: Context) -> None:
+        self._node = context.node
+        self._member = context.settings.member
+        self._readiness = context.manager.get(PodReadiness)
+        self._ask = context.ask_peer
+
+    async def wait_while_serving(self, first_answer_s: float) -> None:
+        """Wait until no other pod is known to serve with the label. Its agent must answer within `first_answer_s`."""
+        timeout_s = first_answer_s
+        while (address := self._address()) and keeps_serving(await self._ask(address, timeout_s, check_api=False)):
+            timeout_s = max(first_answer_s, SHORT_WAIT_S)
+            await asyncio.sleep(_PREDECESSOR_POLL_S)
+
+    def _address(self) -> str | None:
+        own = self._readiness.pod(self._member)
+        if own is not None and own.health.terminating:
+            return None  # waiting would delay this agent's shutdown, which the label controller's next request starts
+        for each in self._node.members.statuses():
+            pod = self._readiness.pod(each.name)
+            if each.name != self._member and each.connected and pod is not None and pod.is_serving:
+                return each.http_address
+        return None

@@ -17,8 +17,7 @@ from raftq_k8s.kube.errors import KubeError, KubeForbidden
 from raftq_k8s.kube.object_watch import ObjectWatch
 from raftq_k8s.kube.objects import ContainerPort, EndpointPort, Service, ServicePort
 from raftq_k8s.kube.resources import SERVICES
-from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 
 log = logging.getLogger(__name__)
 

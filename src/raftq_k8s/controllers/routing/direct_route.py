@@ -48,8 +48,7 @@ from raftq_k8s.controllers.routing.slices import REPAIR_S, OwnSlices, Slices
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid, KubeRejected
 from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, PodReference, Uid
 from raftq_k8s.kube.resources import POD_METADATA, of_services
-from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.node.serving_role import Leading, watch_serving_role
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.status.routing import DirectRouteReport

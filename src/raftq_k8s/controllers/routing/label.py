@@ -7,8 +7,8 @@ already correct. Errors of the Kubernetes API never reach the caller. The agent 
 follow once the label is set.
 
 Three parts postpone writes, which the protocol allows at any time. A new leader gives the bridge time to copy the
-former leader's endpoints (`bridge.py`, `predecessor.py`), and Kubernetes a moment to notice the fence
-(`endpoint_check.py`). A former leader may hold its label until it has a successor (`hold.py`).
+former leader's endpoints (`bridge.py`), and Kubernetes a moment to notice the fence (`endpoint_check.py`). A former
+leader may hold its label until it has a successor (`hold.py`).
 """
 
 import asyncio
@@ -22,10 +22,9 @@ from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.pod_model import LEADER, LeaderAnnotations, ObservedPod
 from raftq_k8s.controllers.pods.controller import PodController
 from raftq_k8s.controllers.routing import label_rules
-from raftq_k8s.controllers.routing.bridge import BridgeController
+from raftq_k8s.controllers.routing.bridge import BridgeController, Predecessor
 from raftq_k8s.controllers.routing.endpoint_check import EndpointCheck
 from raftq_k8s.controllers.routing.label_rules import label_patch
-from raftq_k8s.controllers.routing.predecessor import Predecessor
 from raftq_k8s.controllers.routing.role import RoutingRole
 from raftq_k8s.controllers.routing.services import LabelServices
 from raftq_k8s.kube.errors import (
@@ -37,8 +36,7 @@ from raftq_k8s.kube.errors import (
     KubeRejected,
     KubeUnreachable,
 )
-from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.serving_role import Leading, NotLeading, watch_serving_role
 from raftq_k8s.raft.types import NO_TERM, MemberId, Term

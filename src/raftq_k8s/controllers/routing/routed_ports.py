@@ -18,8 +18,7 @@ from raftq_k8s.controllers.routing.direct_ports import DirectPorts
 from raftq_k8s.controllers.routing.services import LabelServices
 from raftq_k8s.kube.errors import KubeError, KubeForbidden
 from raftq_k8s.kube.objects import EndpointPort, Service
-from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.util.control_loop import backoff
 
 FIRST_INTERVAL_S: Final = 5.0

@@ -18,8 +18,7 @@ from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeRejected
 from raftq_k8s.kube.objects import EndpointSlice, Lease, Service
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, LEASES, SERVICES, of_services
-from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.kube.slice_writes import is_managed_by_agents
 
 RELIST_S: Final = 30.0

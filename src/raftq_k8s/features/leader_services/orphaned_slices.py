@@ -17,8 +17,7 @@ from raftq_k8s.features.leader_services.route import RELEASE_ANNOTATION
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeNotFound
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, SERVICES, managed_by
-from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.kube.slice_writes import MANAGER, WriteSlice, send
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role

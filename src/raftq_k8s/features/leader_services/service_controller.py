@@ -72,8 +72,7 @@ from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.objects import MANAGER_LABEL, EndpointSlice, Uid
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, managed_by
-from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.kube.slice_writes import SliceWrite, WriteSlice, is_managed_by_agents, send
 from raftq_k8s.node.errors import NoLeader, NotStarted, Overloaded
 from raftq_k8s.node.raftq import Raftq

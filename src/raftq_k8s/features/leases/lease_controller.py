@@ -20,9 +20,8 @@ from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.object_watch import ObjectWatch
 from raftq_k8s.kube.objects import Lease, LeaseSpec, ObjectReference, Pod
 from raftq_k8s.kube.resources import LEASES, PODS
-from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.rules.termination import Unproven, UnprovenReason
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.status.leases import HolderEnd, LeaseStatus
 from raftq_k8s.util.control_loop import loop_time

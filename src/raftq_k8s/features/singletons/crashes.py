@@ -31,9 +31,8 @@ from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.objects import Terminated
 from raftq_k8s.kube.resources import PODS
-from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.rules.termination import Unproven
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.node.errors import COMMIT_ERRORS
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.state.commands import ElectionStarting

@@ -30,7 +30,7 @@ from raftq_k8s.node.errors import COMMIT_ERRORS, NotStarted
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.transport.relay import RelayReceiver
+from raftq_k8s.transport.frames import RelayReceiver
 from raftq_k8s.util.control_loop import loop_time
 
 _ATTEMPTS: Final = 4

@@ -16,8 +16,7 @@ from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden
 from raftq_k8s.kube.objects import ResourceVersion
 from raftq_k8s.kube.resources import PODS
-from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.util.control_loop import loop_time
 

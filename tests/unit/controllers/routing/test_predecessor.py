@@ -7,7 +7,7 @@ import pytest
 
 from raftq_k8s.controllers.handover.listeners import Listeners
 from raftq_k8s.controllers.handover.peer_health import PeerHealth
-from raftq_k8s.controllers.routing import bridge_rules, hold, predecessor
+from raftq_k8s.controllers.routing import bridge, bridge_rules, hold
 from raftq_k8s.controllers.routing.label import LabelTimings
 
 SERVING = PeerHealth(pod_ready=True)
@@ -25,7 +25,7 @@ NOT_SERVING = {
 @pytest.fixture
 def elect(members, monkeypatch):
     """Return a function that elects raftq-1 while raftq-0 has the label. It returns the mock that asks raftq-0."""
-    monkeypatch.setattr(predecessor, "_POLL_S", 0.005)
+    monkeypatch.setattr(bridge, "_PREDECESSOR_POLL_S", 0.005)
 
     async def elect(answer, limit_s=600):
         await (await members(0)).take_the_label(5)

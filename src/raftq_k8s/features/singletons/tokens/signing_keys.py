@@ -16,8 +16,7 @@ import msgspec
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import TokenKeys
-from raftq_k8s.kube.retry_delays import RetryDelays
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.storage.schema import replace_file
 from raftq_k8s.util.control_loop import backoff, loop_time
 
