@@ -76,7 +76,6 @@ class MemberController(Reconciler):
         self._may_lead = context.settings.may_lead
 
     async def reconcile(self) -> Result:
-        """If this member leads, remove the members whose pods a scale-down has deleted."""
         await self._remove_departed_members()
         return Result(requeue_after=self._timings.check)
 

@@ -106,13 +106,12 @@ class _SnapshotWriter(msgspec.Struct):
         return Write(received_chunk=chunk)
 
 
-class _StateRestore:
-    def __init__(self, metadata: SnapshotMetadata, state: SnapshotRestore) -> None:
-        self.metadata = metadata
-        self.state = state
-        self.size = 0
-        """Number of snapshot bytes that have been read from the volume so far."""
-        self.is_loading = False
+class _StateRestore(msgspec.Struct):
+    metadata: SnapshotMetadata
+    state: SnapshotRestore
+    size: int = 0
+    """Number of snapshot bytes that have been read from the volume so far."""
+    is_loading: bool = False
 
 
 class SnapshotManager:

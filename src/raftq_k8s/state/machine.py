@@ -15,6 +15,7 @@ any size. Restoring verifies everything before the state is replaced.
 
 import zlib
 from collections.abc import Iterator
+from dataclasses import dataclass
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -246,11 +247,8 @@ class StateMachine:
 
         The state changes only when that object is passed to `install`.
         """
-        document = self.document
-        sessions = self.sessions
-        return SnapshotRestore(
-            Document(document.limit_bytes), SessionTable(sessions.limit, sessions.timeout_ms), ClusterFlags()
-        )
+        sessions = SessionTable(self.sessions.limit, self.sessions.timeout_ms)
+        return SnapshotRestore(Document(self.document.limit_bytes), sessions)
 
     def install(self, restore: "SnapshotRestore") -> None:
         """Replace the state with the snapshot that `restore` has read.
@@ -326,23 +324,16 @@ _encode = msgspec.msgpack.Encoder().encode
 _decoder: msgspec.msgpack.Decoder[_Frame] = msgspec.msgpack.Decoder(_Frame)
 
 
+@dataclass(frozen=True, eq=False, repr=False)
 class StateSnapshot:
     """An immutable view of the replicated state, which can be encoded as a snapshot."""
 
-    def __init__(
-        self,
-        document: DocumentSnapshot,
-        sessions: SessionsSnapshot,
-        flags: ClusterFlagsSnapshot,
-        elections: ElectionsSnapshot,
-        upload: tuple[int, DocumentSnapshot] | None,
-    ) -> None:
-        """Create the snapshot. `upload` holds the session ID and the keys of an unfinished upload, or is `None`."""
-        self._document = document
-        self._sessions = sessions
-        self._flags = flags
-        self._elections = elections
-        self._upload = upload
+    document: DocumentSnapshot
+    sessions: SessionsSnapshot
+    flags: ClusterFlagsSnapshot
+    elections: ElectionsSnapshot
+    upload: tuple[int, DocumentSnapshot] | None
+    """The session ID and the keys of an unfinished upload."""
 
     def chunks(self, max_bytes: int) -> Iterator[bytes]:
         """Encode the snapshot lazily, in chunks of at most `max_bytes`."""
@@ -364,17 +355,17 @@ class StateSnapshot:
         yield _encode_frame(_EndFrame(checksum))
 
     def _frames(self) -> Iterator[_Frame]:
-        document = self._document
+        document = self.document
         text = document.text if document.keys is None else None
         yield _HeaderFrame(
-            SNAPSHOT_FORMAT, document.applied_index, document.changed, self._sessions.log_time, self._flags, text
+            SNAPSHOT_FORMAT, document.applied_index, document.changed, self.sessions.log_time, self.flags, text
         )
         yield from self._keys_frames(document)
         yield from self._sessions_frames()
-        if self._elections.latest_token:
-            yield _ElectionsFrame(self._elections)
-        if self._upload is not None:
-            session, uploaded = self._upload
+        if self.elections.latest_token:
+            yield _ElectionsFrame(self.elections)
+        if self.upload is not None:
+            session, uploaded = self.upload
             yield _UploadFrame(session)
             yield from self._keys_frames(uploaded)
 
@@ -394,18 +385,18 @@ class StateSnapshot:
             yield _KeysFrame(members)
 
     def _sessions_frames(self) -> Iterator[_SessionsFrame]:
-        sessions = self._sessions.sessions
+        sessions = self.sessions.sessions
         for first in range(0, len(sessions), _SESSIONS_PER_FRAME):
             yield _SessionsFrame(list(sessions[first : first + _SESSIONS_PER_FRAME]))
 
 
 class SnapshotRestore:
-    """Decodes a snapshot incrementally. The document, session table and flags passed to it must be empty."""
+    """Decodes a snapshot incrementally. The document and the session table passed to it must be empty."""
 
-    def __init__(self, document: Document, sessions: SessionTable, flags: ClusterFlags) -> None:
+    def __init__(self, document: Document, sessions: SessionTable) -> None:
         self._document = document
         self._sessions = sessions
-        self._flags = flags
+        self._flags = ClusterFlags()
         self._unread = bytearray()
         self._checksum = 0
         self._started = self._ended = False

@@ -15,6 +15,7 @@ import asyncio
 import random
 import socket
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
 from typing import Any, Generic, Protocol, TypeVar
 
 from aiohttp import AsyncResolver
@@ -90,6 +91,7 @@ class Spawn(Protocol):
     def __call__(self, work: Coroutine[Any, Any, T], /) -> asyncio.Task[T]: ...
 
 
+@dataclass(eq=False, repr=False)
 class AddressRace(Generic[T]):
     """Connects to a peer by trying all of its addresses concurrently. The first successful connection is used.
 
@@ -101,18 +103,11 @@ class AddressRace(Generic[T]):
     `discard`.
     """
 
-    def __init__(
-        self,
-        resolve: Callable[[], Coroutine[Any, Any, list[HostPort]]],
-        connect: Callable[[HostPort], Coroutine[Any, Any, T | None]],
-        discard: Callable[[T], None],
-        spawn: Spawn,
-    ) -> None:
-        self._resolve = resolve
-        self._connect = connect
-        self._discard = discard
-        self._spawn = spawn
-        self._attempts: dict[asyncio.Task[T | None], HostPort] = {}
+    resolve: Callable[[], Coroutine[Any, Any, list[HostPort]]]
+    connect: Callable[[HostPort], Coroutine[Any, Any, T | None]]
+    discard: Callable[[T], None]
+    spawn: Spawn
+    _attempts: dict[asyncio.Task[T | None], HostPort] = field(default_factory=dict, init=False)
 
     async def run(
         self, known: Callable[[], list[HostPort]], address_changed: asyncio.Event
@@ -122,8 +117,8 @@ class AddressRace(Generic[T]):
         Return `None` if all attempts fail.
         """
         self._start_attempts(known())
-        resolving: asyncio.Task[list[HostPort]] | None = self._spawn(self._resolve())
-        changed = self._spawn(address_changed.wait())
+        resolving: asyncio.Task[list[HostPort]] | None = self.spawn(self.resolve())
+        changed = self.spawn(address_changed.wait())
         try:
             while resolving or self._attempts:
                 running: set[asyncio.Task[Any]] = {changed, *self._attempts, *([resolving] if resolving else [])}
@@ -138,9 +133,9 @@ class AddressRace(Generic[T]):
                     resolving = None
                 if changed.done():
                     address_changed.clear()
-                    changed = self._spawn(address_changed.wait())
+                    changed = self.spawn(address_changed.wait())
                     self._start_attempts(known())
-                    resolving = resolving or self._spawn(self._resolve())
+                    resolving = resolving or self.spawn(self.resolve())
             return None
         finally:
             changed.cancel()
@@ -150,12 +145,12 @@ class AddressRace(Generic[T]):
                 if not attempt.done():
                     attempt.cancel()
                 elif (result := attempt.result()) is not None:
-                    self._discard(result)
+                    self.discard(result)
 
     def _start_attempts(self, addresses: list[HostPort]) -> None:
         for address in addresses:
             if address not in self._attempts.values():
-                self._attempts[self._spawn(self._connect(address))] = address
+                self._attempts[self.spawn(self.connect(address))] = address
 
     def _take_winner(self) -> tuple[T, HostPort] | None:
         """Return the result and the address of a successful connection attempt. Return `None` if none has succeeded.

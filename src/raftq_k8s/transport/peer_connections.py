@@ -16,6 +16,7 @@ decide, in order of precedence:
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from raftq_k8s.raft.membership import Identity
 from raftq_k8s.raft.types import MemberId
@@ -24,17 +25,17 @@ from raftq_k8s.transport.crash_detection import AnsweredDial
 from raftq_k8s.transport.dialer import HostPort
 
 
+@dataclass(eq=False, repr=False)
 class PeerConnection:
     """A connection to a peer whose hello message this member has accepted."""
 
-    def __init__(self, websocket: PeerWebSocket, identity: Identity, dialed_by: MemberId) -> None:
-        self.websocket = websocket
-        self.identity = identity
-        self.dialed_by = dialed_by
-        self.confirmed = False
-        """Whether the peer has confirmed that it also accepts this connection."""
-        self.relays = False
-        """Whether the peer's version accepts a `RelayMessage`."""
+    websocket: PeerWebSocket
+    identity: Identity
+    dialed_by: MemberId
+    confirmed: bool = False
+    """Whether the peer has confirmed that it also accepts this connection."""
+    relays: bool = False
+    """Whether the peer's version accepts a `RelayMessage`."""
 
 
 class PeerState:

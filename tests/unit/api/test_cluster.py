@@ -159,7 +159,9 @@ async def test_repeated_transfer_finds_the_leadership_moved(
 async def test_application_is_suspended_only_during_a_transfer_to_a_connected_voter(
     raftq: FakeRaftq, application: FakeApplicationController, target: str, calls: list[str]
 ) -> None:
-    successors = Successors(raftq, "raftq-0", readiness=None, follows_readiness=False, has_health_check=False, ask=None)
+    successors = Successors(
+        raftq, "raftq-0", readiness=None, follows_readiness=False, has_health_check=False, ask_peer=None
+    )
     handover = HandoverController(raftq, "raftq-0", transfers=Transfers(raftq, application), successors=successors)
     api = HttpApi(raftq, "127.0.0.1", 0, parts=AgentParts(handover=handover))
     await api.start()

@@ -6,6 +6,7 @@ import errno
 import logging
 import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from raftq_k8s.controllers.handover.listeners import FOLLOWER_INTERVAL_S, STARTUP_S, ListenerHistory, Listeners
@@ -23,26 +24,21 @@ _NOT_OFFERED: Final = frozenset(
 log = logging.getLogger(__name__)
 
 
+@dataclass(eq=False, repr=False)
 class ListenerWatch:
-    def __init__(
-        self,
-        addresses: Sequence[str],
-        tolerance_s: float,
-        *,
-        ports: Callable[[], Collection[int]],
-        refresh_ports: Callable[[], Awaitable[None]] | None = None,
-        leads: Callable[[], bool],
-        pod_age_s: Callable[[], float],
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
-        """A port is open if it has a listener on any of the pod's `addresses`, or without those, on all addresses."""
-        self._addresses = addresses or [_ALL_ADDRESSES]
-        self._ports = ports
-        self._refresh_ports = refresh_ports
-        self._leads = leads
-        self._pod_age_s = pod_age_s
-        self._clock = clock
-        self._history = ListenerHistory(clock(), tolerance_s)
+    addresses: Sequence[str]
+    """A port is open if it has a listener on any of these addresses of the pod, or without those, on all addresses."""
+    tolerance_s: float
+    _: KW_ONLY
+    ports: Callable[[], Collection[int]]
+    refresh_ports: Callable[[], Awaitable[None]] | None = None
+    leads: Callable[[], bool]
+    pod_age_s: Callable[[], float]
+    clock: Callable[[], float] = time.monotonic
+
+    def __post_init__(self) -> None:
+        self.addresses = self.addresses or [_ALL_ADDRESSES]
+        self._history = ListenerHistory(self.clock(), self.tolerance_s)
         self._is_open: dict[int, bool] = {}
         self._table: SocketTable | None = None
         self._is_table_offered = True
@@ -64,7 +60,7 @@ class ListenerWatch:
         return frozenset(self._history.silent(self._is_open))
 
     def closed_for_s(self, port: int | None) -> float:
-        return self._history.closed_for_s(port, self._clock())
+        return self._history.closed_for_s(port, self.clock())
 
     def report(self, serving_for_s: float) -> PortReport:
         """Report the silent ports of a member that has been Ready and the leader for `serving_for_s`."""
@@ -82,12 +78,12 @@ class ListenerWatch:
 
     def remember(self, ports: Collection[int]) -> None:
         """Keep these ports if they are lost, because another member listens on them."""
-        self._history.remember(ports, self._clock())
+        self._history.remember(ports, self.clock())
 
     async def confirm_ports(self) -> None:
         """Find the routed ports again, and check them."""
-        if self._refresh_ports is not None:
-            await self._refresh_ports()
+        if self.refresh_ports is not None:
+            await self.refresh_ports()
         self.check()
 
     def check(self) -> None:
@@ -95,7 +91,7 @@ class ListenerWatch:
         history = self._history
         was_open, lost, next_check_s = self._is_open, history.listeners.lost, history.next_check_s
         self._is_open = self._read()
-        history.observe(self._clock(), self._is_open, leads=self._leads(), pod_age_s=self._pod_age_s())
+        history.observe(self.clock(), self._is_open, leads=self.leads(), pod_age_s=self.pod_age_s())
         if history.next_check_s != next_check_s or self._is_open != was_open:
             self._loop.enqueue()
         if history.listeners.lost != lost:
@@ -140,11 +136,11 @@ class ListenerWatch:
 
     def _read(self) -> dict[int, bool]:
         """Return whether each routed port is open. After an error, return no port, so that none counts as lost."""
-        if not self._is_table_offered or not (ports := self._ports()):
+        if not self._is_table_offered or not (ports := self.ports()):
             return {}
         try:
             table = self._table = self._table or SocketTable()
-            return {port: any(table.has_listener(address, port) for address in self._addresses) for port in ports}
+            return {port: any(table.has_listener(address, port) for address in self.addresses) for port in ports}
         except (OSError, ValueError) as error:
             self._close()
             self._is_table_offered = not (isinstance(error, OSError) and error.errno in _NOT_OFFERED)

@@ -8,6 +8,7 @@ import contextlib
 import math
 import time
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Final, Protocol, TypeAlias
 
@@ -92,35 +93,25 @@ async def collect_answers(
     return answers
 
 
+@dataclass(eq=False, repr=False)
 class Successors:
-    def __init__(
-        self,
-        node: Raftq,
-        member: MemberId,
-        *,
-        readiness: PodWatch | None,
-        follows_readiness: bool,
-        has_health_check: bool,
-        starts_application: bool = False,
-        ask: AskPeer,
-        rank: Callable[[MemberId], tuple[int, bool]] = lambda member: (0, False),
-        listener_watch: ListenerWatch | None = None,
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
-        """`readiness` is `None` without Kubernetes. With a health check, a silent member counts as unhealthy.
+    node: Raftq
+    member: MemberId
+    _: KW_ONLY
+    readiness: PodWatch | None
+    """`None` without Kubernetes."""
+    follows_readiness: bool
+    has_health_check: bool
+    """With a health check, a silent member counts as unhealthy."""
+    starts_application: bool = False
+    ask_peer: AskPeer
+    rank: Callable[[MemberId], tuple[int, bool]] = lambda member: (0, False)
+    """Returns the value of `Peer.preference` for a member."""
+    listener_watch: ListenerWatch | None = None
+    clock: Callable[[], float] = time.monotonic
 
-        `rank` returns the value of `Peer.preference` for a member.
-        """
-        self._node = node
-        self._member = member
-        self.readiness = readiness
-        self.follows_readiness = follows_readiness
-        self.listener_watch = listener_watch
-        self._unanswered = PeerHealth(application_healthy=not has_health_check)
-        self._starts_application = starts_application
-        self._ask = ask
-        self._rank = rank
-        self._clock = clock
+    def __post_init__(self) -> None:
+        self._unanswered = PeerHealth(application_healthy=not self.has_health_check)
         self._reread_at = -math.inf
         self._attempts: dict[MemberId, tuple[Term, float]] = {}
         """The term and time of the last transfer to each member. It has failed if no other member has led since."""
@@ -134,7 +125,7 @@ class Successors:
 
         Raises `NotLeader`, or `InvalidTransferTarget` if no member is acceptable.
         """
-        leadership = self._node.leadership()
+        leadership = self.node.leadership()
         if leadership.role != "leader":
             raise NotLeader(leadership.leader)
         timeout_s = LONG_WAIT_S if cause is TransferCause.REQUESTED else SHORT_WAIT_S
@@ -160,7 +151,7 @@ class Successors:
             raise InvalidTransferTarget(f"cannot transfer leadership to {target}, because its disk has stalled")
 
     def record_attempt(self, successor: MemberId) -> None:
-        self._attempts[successor] = self._node.leadership().term, self._clock()
+        self._attempts[successor] = self.node.leadership().term, self.clock()
 
     async def ask_quickly(self, timeout_s: float = SHORT_WAIT_S) -> Answers:
         """Query the members for a transfer that also starts without answers, and list the pods if that may help."""
@@ -172,9 +163,9 @@ class Successors:
     ) -> Answers:
         """Query the health of all connected members, as `collect_answers` describes."""
         queries = {
-            each.name: partial(self._ask, each.http_address, timeout_s, check_api=check_api)
-            for each in self._node.members.statuses()
-            if each.name != self._member and each.connected and each.http_address is not None
+            each.name: partial(self.ask_peer, each.http_address, timeout_s, check_api=check_api)
+            for each in self.node.members.statuses()
+            if each.name != self.member and each.connected and each.http_address is not None
         }
         return await collect_answers(queries, is_enough)
 
@@ -183,12 +174,12 @@ class Successors:
 
         With `prefers_ready`, the pods' readiness counts even without `follows_readiness`, if any pod is Ready.
         """
-        voters = connected_voters(self._member, self._node.members.statuses())
+        voters = connected_voters(self.member, self.node.members.statuses())
         heeds_readiness = prefers_ready and self._is_any_ready([peer.name for peer in voters])
-        failovers, now, readiness = self._node.failovers(), self._clock(), self.readiness
+        failovers, now, readiness = self.node.failovers(), self.clock(), self.readiness
         led_until = {each.from_: each.at for each in failovers}
         resigned = resigned_members(failovers)
-        others_term = max((each.term for each in failovers if each.to != self._member), default=NO_TERM)
+        others_term = max((each.term for each in failovers if each.to != self.member), default=NO_TERM)
         tried_at = {name: at for name, (term, at) in self._attempts.items() if term > others_term}
         counting = counting_ports((self.own_listeners, *(answer.listeners for answer in answers.values())))
 
@@ -209,8 +200,8 @@ class Successors:
                 reaches_api=answer.reaches_api,
                 ready_as_follower=answer.ready_as_follower,
                 answered=peer.name in answers,
-                outdated=readiness is not None and readiness.revision(peer.name) == readiness.revision(self._member),
-                preference=self._rank(peer.name),
+                outdated=readiness is not None and readiness.revision(peer.name) == readiness.revision(self.member),
+                preference=self.rank(peer.name),
                 since_leading_s=time.time() - led_until.get(peer.name, -math.inf),
                 resigned=peer.name in resigned,
                 since_attempt_s=now - tried_at.get(peer.name, -math.inf),
@@ -220,7 +211,7 @@ class Successors:
 
     def _is_any_ready(self, followers: list[MemberId]) -> bool:
         # An application that the agent starts runs only on the leader, so that pod says nothing about the others.
-        names = followers if self._starts_application else [self._member, *followers]
+        names = followers if self.starts_application else [self.member, *followers]
         return self.readiness is not None and any(self.readiness.health(name) == READY for name in names)
 
     def pod(self, name: MemberId, reported_ready: bool | None = None) -> PodHealth | None:
@@ -237,10 +228,10 @@ class Successors:
 
         A rollout deletes the leader's pod as soon as the previous pod is Ready, and the watch may not show that yet.
         """
-        if self.readiness is None or self._clock() - self._reread_at < _REREAD_INTERVAL_S:
+        if self.readiness is None or self.clock() - self._reread_at < _REREAD_INTERVAL_S:
             return
         if any(peer.pod != READY for peer in self.peers({})):
-            self._reread_at = self._clock()
+            self._reread_at = self.clock()
             with contextlib.suppress(KubeError, TimeoutError):
                 async with asyncio.timeout(SHORT_WAIT_S):
                     await self.readiness.refresh()

@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from raftq_k8s.controllers import object_names
@@ -39,31 +40,21 @@ outage.
 _REMOVAL_POLL_S: Final = 0.01
 
 
+@dataclass(eq=False, repr=False)
 class EndpointCheck:
-    def __init__(
-        self,
-        context: Context,
-        services: LabelServices,
-        interval_s: float,
-        *,
-        has_bridge: bool,
-        is_needed: Callable[[Term], bool],
-        write_label_again: Callable[[], Awaitable[bool]],
-    ) -> None:
-        """Set up the task that runs after each election of this member.
+    context: Context
+    services: LabelServices
+    interval_s: float
+    _: KW_ONLY
+    has_bridge: bool
+    is_needed: Callable[[Term], bool]
+    """Returns whether the endpoints must still be verified for the election in a given term."""
+    write_label_again: Callable[[], Awaitable[bool]]
+    """Removes and reapplies the leader label, and returns `True` if the removal succeeded."""
 
-        `is_needed` returns whether the endpoints must still be verified for the election in a given term.
-        `write_label_again` removes and reapplies the leader label, and returns `True` if the removal succeeded.
-        """
-        self._client = context.client
-        self._node = context.node
-        self._member = context.settings.member
-        self._statefulset = context.settings.pods.statefulset
-        self._services = services
-        self._interval_s = interval_s
-        self._has_bridge = has_bridge
-        self._is_needed = is_needed
-        self._write_label_again = write_label_again
+    def __post_init__(self) -> None:
+        self._member = self.context.settings.member
+        self._statefulset = self.context.settings.pods.statefulset
         self._loop = ControlLoop(log)
         self._labelled: asyncio.Queue[tuple[Term, Uid]] = asyncio.Queue()
 
@@ -92,9 +83,10 @@ class EndpointCheck:
     async def _create_event(self, term: Term, uid: Uid) -> None:
         """Create the Kubernetes Event `LeaderElected` on this pod. A failed attempt is logged but not retried."""
         name = f"{self._member}.term-{term}.{uid[:8]}"
-        message = _describe_election(self._member, term, self._node.failovers())
+        message = _describe_election(self._member, term, self.context.node.failovers())
+        pod = ObjectReference("Pod", self._member, uid)
         try:
-            await create_event(self._client, name, ObjectReference("Pod", self._member, uid), "LeaderElected", message)
+            await create_event(self.context.client, name, pod, "LeaderElected", message)
         except KubeConflict:  # the Event exists, because this leader briefly lost its quorum in the same term
             pass
         except KubeError as error:
@@ -112,9 +104,9 @@ class EndpointCheck:
         seen: dict[str | None, set[Uid]] = {}
         requested_s = 0.0
         for _ in range(_MAX_CHECKS):
-            await asyncio.sleep(max(requested_s, self._interval_s))
+            await asyncio.sleep(max(requested_s, self.interval_s))
             requested_s = 0.0
-            if not self._is_needed(term):
+            if not self.is_needed(term):
                 return
             try:
                 wrong = self._stuck_services(await self._routed_pods(), uid)
@@ -126,7 +118,7 @@ class EndpointCheck:
                         "leader yet: %s",
                         ", ".join(map(str, wrong)),
                     )
-                    if await self._write_label_again():
+                    if await self.write_label_again():
                         seen = wrong
             except KubeRejected:
                 return
@@ -140,18 +132,18 @@ class EndpointCheck:
         empty. Kubernetes may be unable to publish the pod there at all.
         """
         wrong = {service: pods for service, pods in routed.items() if pods != {leader}}
-        if self._has_bridge and len(wrong) < len(routed):
+        if self.has_bridge and len(wrong) < len(routed):
             return {service: pods for service, pods in wrong.items() if pods}
         return wrong
 
     async def _routed_pods(self) -> dict[str | None, set[Uid]]:
         """Return the agents' pods that Kubernetes has published for each Service that selects the label."""
         try:
-            names = [each.metadata.name for each in await self._services.list(max_age_s=RECENT_S)]
+            names = [each.metadata.name for each in await self.services.list(max_age_s=RECENT_S)]
         except KubeRejected:  # a Role that the user has written may not allow this
             names = [object_names.leader_service(self._statefulset)]
         routed: dict[str | None, set[Uid]] = {}
-        for each in await self._services.list_slices(names):
+        for each in await self.services.list_slices(names):
             ours = (pod.uid for pod in each.pods if pod_ordinal(pod.name, self._statefulset) is not None)
             routed.setdefault(each.service, set()).update(ours)
         return routed

@@ -87,7 +87,7 @@ class Leader:
             follows_readiness=follows_readiness,
             has_health_check=health_check is not None,
             starts_application=application is not None,
-            ask=self.ask,
+            ask_peer=self.ask,
             listener_watch=listener_watch,
             clock=lambda: self.now,
         )

@@ -167,7 +167,7 @@ class Leader:
             readiness=readiness,
             follows_readiness=True,
             has_health_check=True,
-            ask=self.ask,
+            ask_peer=self.ask,
             rank=ranking.rank,
         )
         self.watch = PreferenceWatch(self.node, ranking, successors, application, lambda: self.now)

@@ -249,7 +249,7 @@ async def test_leadership_is_transferred_to_each_member_in_turn(takes_over):
             [Failover(0.0, "raftq-1", "raftq-0", 5, "transfer", 1.0)] * (takes_over and len(scene.node.transfers))
         )
         successors = Successors(
-            scene.node, "raftq-0", readiness=None, follows_readiness=False, has_health_check=False, ask=None
+            scene.node, "raftq-0", readiness=None, follows_readiness=False, has_health_check=False, ask_peer=None
         )
         scene.node.takes_over = takes_over
         scene.hook.failing.add("start")
