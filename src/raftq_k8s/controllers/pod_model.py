@@ -36,7 +36,6 @@ class LeaderAnnotations(msgspec.Struct, frozen=True):
 
     @classmethod
     def by(cls, leader: Leading) -> "LeaderAnnotations":
-        """Return the annotations that `leader` writes."""
         return cls(leader.term, leader.cluster)
 
     @classmethod

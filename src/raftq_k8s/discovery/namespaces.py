@@ -8,8 +8,6 @@ from collections.abc import Iterable
 
 
 class Namespaces:
-    """The namespaces in which the members of this agent's cluster run."""
-
     def __init__(self, own_address: str, peer_hosts: Iterable[str]) -> None:
         """`own_address` is the HTTP address that this agent advertises. `peer_hosts` are its configured peers."""
         self._own = _namespace_of(own_address)

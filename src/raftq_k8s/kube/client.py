@@ -89,8 +89,6 @@ class NotInCluster(Exception):
 
 
 class KubeClientConfig(msgspec.Struct, frozen=True):
-    """The address of the Kubernetes API and the credentials for it."""
-
     url: str
     namespace: str
     token: Path | None = None

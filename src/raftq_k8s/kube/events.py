@@ -52,9 +52,7 @@ async def create_event(
 
 class EventRecorder:
     def __init__(self, about: str, *, is_optional: bool = False) -> None:
-        """Create an empty queue.
-
-        `about` describes the Events, and is used in the warning that is logged if a request fails. If `is_optional`
+        """`about` describes the Events, and is used in the warning that is logged if a request fails. If `is_optional`
         is true, a missing RBAC permission is normal, and is logged only once for each namespace, at the level INFO.
         """
         self._about = about
@@ -74,7 +72,6 @@ class EventRecorder:
             self._waiting.put_nowait(_Event(client, subject, reason, message, is_warning))
 
     async def run(self) -> None:
-        """Create the queued Kubernetes Events until cancelled."""
         while True:
             event = await self._waiting.get()
             name = f"{event.subject.name}.{time.time_ns():x}"

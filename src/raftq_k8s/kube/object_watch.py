@@ -58,8 +58,6 @@ class ObjectWatchTimings(msgspec.Struct, frozen=True):
 
 
 class ObjectWatch(Generic[_Model]):
-    """Calls a function whenever one Kubernetes object is created, changed or deleted."""
-
     def __init__(
         self,
         client: KubeClient,
@@ -94,7 +92,6 @@ class ObjectWatch(Generic[_Model]):
         """The state that the listener received last, or `None` if the object does not exist."""
 
     async def run(self) -> None:
-        """Watch the object until cancelled."""
         while True:
             error = None
             try:

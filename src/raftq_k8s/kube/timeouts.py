@@ -44,8 +44,6 @@ def request_key(method: str, url: str, query: Mapping[str, str] | None) -> Reque
 
 
 class TimeLimits:
-    """Tracks a separate timeout for each Kubernetes API request. A timeout doubles each time it expires, up to 15 s."""
-
     def __init__(self, first_s: float = FIRST_LIMIT_S) -> None:
         self._first_s = first_s
         self._timeouts: Counter[RequestKey] = Counter()
@@ -57,7 +55,6 @@ class TimeLimits:
         """
 
     def limit_s(self, request: RequestKey) -> float:
-        """Return the timeout for the next attempt of a request, in seconds."""
         return backoff(self._timeouts[request] + 1, self._first_s, LONGEST_LIMIT_S)
 
     @contextlib.asynccontextmanager

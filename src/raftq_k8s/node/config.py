@@ -126,8 +126,6 @@ class NodeConfig(msgspec.Struct, frozen=True):
 
 
 class TransportLimits(msgspec.Struct, frozen=True):
-    """The Raft settings and the maximum command size to use with a particular transport."""
-
     raft: RaftConfig
     max_command_bytes: int
 

@@ -102,14 +102,9 @@ class VolumeIO:
         self._clock = clock
         self._wake = wake
         self._results: deque[DriverEvent | BaseException] = deque()
-        """Results of completed volume reads and writes, queued for `process_results`.
-
-        A failed operation is stored as its exception.
-        """
         self._is_woken = False
 
     def watch_disk_space(self) -> None:
-        """Report the volume's free space to the `Driver` now, and again whenever it changes."""
         self._volume.watch_disk_space(lambda space: self._add(partial(self._driver.disk_space_changed, space)))
 
     def execute(self, actions: Actions) -> None:

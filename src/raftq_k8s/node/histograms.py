@@ -41,8 +41,6 @@ class Histogram:
 
 
 class NodeHistograms:
-    """Histograms of the write, commit and failover durations that a node has measured since it started."""
-
     def __init__(self) -> None:
         self.persist = Histogram(_WRITE_BUCKETS_S)
         """Durations of writes to the volume. Each includes the time until the event loop has received the result."""

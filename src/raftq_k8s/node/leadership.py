@@ -62,7 +62,6 @@ class LeadershipTransfers:
         return consensus.best_transfer_target([voter for voter in candidates if self._connected(voter)], now)
 
     def update(self, leadership: LeadershipState, transferring: bool, now: Instant) -> None:
-        """Record the outcome of each pending leadership transfer that has succeeded, failed or timed out."""
         for token, pending in list(self._pending.items()):
             if leadership.leader is not None and leadership.term > pending.term:
                 self._resolve(token, None if leadership.leader == self._member else leadership.leader)
@@ -83,13 +82,9 @@ class LeadershipTransfers:
 
 
 class FailoverHistory:
-    """Tracks the current leader and the most recent leader changes, as seen by this node."""
-
     def __init__(self, member: MemberId, now: Instant, durations: Histogram) -> None:
-        """Create an empty history.
-
-        The duration of each failover is added to the histogram `durations`. Finding the first leader after startup is
-        not added.
+        """The duration of each failover is added to the histogram `durations`. Finding the first leader after startup
+        is not added.
         """
         self.leadership = NO_LEADERSHIP
         self.leaderless_since: Instant | None = now
@@ -110,7 +105,6 @@ class FailoverHistory:
         self._transfer_term = NO_TERM
         """Term of the latest Raft election that was triggered by a leadership transfer."""
         self.transferring = False
-        """Whether this leader is transferring its leadership."""
         self.transfer_cause: TransferCause | None = None
         """Why this node started its most recent leadership transfer. It is used only for the failover history."""
         self.closed_port: int | None = None
@@ -201,6 +195,5 @@ class FailoverHistory:
             self._durations.observe(duration_ms / 1000.0)
 
     def stop(self, now: Instant) -> None:
-        """Record that the node is stopping and no longer leads."""
         self.leadership = LeadershipState("follower", self.leadership.term, None, established=False)
         self.leaderless_since = now

@@ -129,8 +129,6 @@ def verify_backup(path: Path) -> None:
 
 
 class RecoveredCluster(msgspec.Struct, frozen=True):
-    """The ID, first term and starting index of the single-member cluster that a recovery has created."""
-
     cluster: ClusterId
     term: Term
     index: Index

@@ -12,7 +12,6 @@ MAX_UNKNOWN_PEERS = 256
 
 class KnownPeers:
     def __init__(self, member: MemberId, http_address: str) -> None:
-        """Start with no known peers. `member` and `http_address` are this node's own name and address."""
         self.hellos: dict[MemberId, Hello] = {}
         """The latest handshake message (`Hello`) from each connected peer."""
         self._pending: dict[MemberId, Hello] = {}
@@ -35,10 +34,7 @@ class KnownPeers:
         return len(self.hellos) < MAX_UNKNOWN_PEERS
 
     def add_hello(self, hello: Hello) -> None:
-        """Store a peer's handshake message.
-
-        The message is ignored if one from a newer process that uses the same volume is already stored.
-        """
+        """Store a peer's `Hello`, unless one from a newer process that uses the same volume is already stored."""
         process = hello.identity
         known = self.hellos.get(process.member)
         if (
@@ -73,10 +69,7 @@ class KnownPeers:
         return f"accepted a connection from {member} after rejecting its earlier attempts"
 
     def accepted(self, identity: Identity) -> bool:
-        """Record that a member's connection was accepted.
-
-        Return whether the member has restarted since its previous connection.
-        """
+        """Record an accepted connection, and return whether the member has restarted since its previous one."""
         replaced = self._boots.setdefault(identity.member, identity.boot) != identity.boot
         self._boots[identity.member] = identity.boot
         hello = self.hellos.get(identity.member)
@@ -85,11 +78,7 @@ class KnownPeers:
         return replaced
 
     def peer_lost(self, peer: MemberId) -> Hello | None:
-        """Forget the handshake message of a peer whose connection broke.
-
-        If the peer has already started a new handshake over another connection, return the `Hello` of that handshake.
-        Otherwise return `None`.
-        """
+        """Forget a disconnected peer's `Hello`. If it has begun a new handshake, return the `Hello` of that one."""
         self.hellos.pop(peer, None)
         return self._pending.get(peer)
 

@@ -44,10 +44,7 @@ class PendingReads:
         self._waiting[token] = None
 
     def send(self, consensus: Consensus, now: Instant) -> None:
-        """Start the Raft ReadIndex protocol for each waiting read.
-
-        Do nothing while no leader is known, or until the retry delay has passed.
-        """
+        """Start the Raft ReadIndex protocol for each waiting read."""
         if self._waiting and now >= self._retry_at and consensus.state.leader is not None:
             waiting, self._waiting = self._waiting, {}
             for token in waiting:

@@ -69,11 +69,8 @@ class RunningNode:
         self.is_stopped = False
         """Whether the application has stopped this node or the node has failed."""
         self.error: BaseException | None = None
-        """The error that has stopped this node, if any."""
         self.applied_waiters: set[asyncio.Future[None]] = set()
-        """Futures that are resolved when entries have been applied."""
         self.leadership_waiters: set[asyncio.Future[None]] = set()
-        """Futures that are resolved when the leadership state has changed."""
         self._transport = transport
         self._event_bus = event_bus
         self._failed = failed

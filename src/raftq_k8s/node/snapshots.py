@@ -119,7 +119,6 @@ class SnapshotManager:
         self._state = state
         self._bounds = bounds
         self._last: SnapshotMetadata | None = None
-        """Metadata of the latest complete snapshot, or `None` if there is none."""
         self._entries_since = 0
         """Number of log entries that were applied since the latest complete snapshot."""
         self.log_bytes = 0
@@ -198,7 +197,6 @@ class SnapshotManager:
         )
 
     def is_overdue(self) -> bool:
-        """Return whether a new snapshot is urgent (see `OVERDUE_FACTOR`), because of the log's size or scarce space."""
         return self._has_reached(OVERDUE_FACTOR) or self._frees_scarce_space
 
     def _has_reached(self, times: int) -> bool:
@@ -238,10 +236,7 @@ class SnapshotManager:
         return self._last_receipt
 
     def persisted(self, receipt: SnapshotReceipt) -> SnapshotMetadata | None:
-        """Record that a snapshot write has completed.
-
-        If that write finalized the snapshot, return the snapshot's metadata.
-        """
+        """Record a completed write. If it has finalized the snapshot, return the snapshot's metadata."""
         if receipt != self._last_receipt:
             return None  # not the last write of a step, or part of a cancelled snapshot
         self._is_writing = False

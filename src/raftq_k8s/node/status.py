@@ -80,7 +80,6 @@ class MemberStatus(msgspec.Struct, frozen=True):
 
 
 MAX_FAILOVERS: Final = 50
-"""Maximum number of leader changes that a process keeps in its history."""
 
 
 def merge_failovers(histories: Mapping[MemberId, Sequence[Failover]]) -> tuple[Failover, ...]:
@@ -137,7 +136,6 @@ def describe_leadership_change(member: MemberId, before: LeadershipState, after:
 
 
 def describe_membership(entry: Entry) -> str:
-    """Return a log message that lists the voters and learners in a committed membership change."""
     membership = decode_membership(entry.command)
     if membership is None:
         return f"log entry {entry.index} contains a cluster configuration that this raftq version cannot read"

@@ -297,10 +297,7 @@ class _SessionsFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
 
 
 class _ElectionsFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="elections"):
-    """Snapshot frame with the state of the singletons.
-
-    It is omitted until the first singleton is started.
-    """
+    """This frame is omitted until the first singleton is started."""
 
     elections: ElectionsSnapshot
 
@@ -402,7 +399,6 @@ class SnapshotRestore:
         self._started = self._ended = False
         self.elections = ElectionsSnapshot()
         self.upload: Upload | None = None
-        """Unfinished upload in the snapshot."""
 
     def feed(self, data: bytes) -> None:
         """Decode the next bytes of the snapshot. `data` may have any length.

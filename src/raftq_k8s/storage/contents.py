@@ -52,7 +52,6 @@ def read_contents(connection: sqlite3.Connection) -> VolumeContents:
 def restored_state(
     owner: VolumeOwner, hard_state: HardState, processes: tuple[KnownProcess, ...], base: LogBase, log: RestoredLog
 ) -> Restored:
-    """Combine the data that was read from the database into the `Restored` state from which a node starts."""
     return Restored(
         owner.member,
         owner.incarnation,

@@ -102,7 +102,6 @@ class Database:
         self.is_full = False
         """Whether the disk is full: a write found no space, or emergency space could not be reserved."""
         self._has_unneeded_pages = True
-        """Whether the database may have free pages that should be returned to the file system."""
         self._path = directory / schema.DATABASE_FILE
         self._wal_bytes = 0
         self._checkpoint_bytes = CHECKPOINT_BYTES
@@ -358,9 +357,7 @@ class Database:
             self._wal_bytes += _PAGE_BYTES + sum(len(field) for field in fields if isinstance(field, bytes))
 
     def _with_reserve(self, work: Callable[[], object]) -> None:
-        """Call `work`.
-
-        If it fails because the disk is full, release the emergency reserve and, if possible, retry once.
+        """Call `work`. If the disk is full, release the emergency reserve and retry once.
 
         There is no retry after a failed sync, or if the reserve file is already gone.
         """

@@ -103,10 +103,7 @@ def _has_space(directory: Path) -> bool:
 
 
 class DiskReserve:
-    """A placeholder file that reserves emergency disk space. It is deleted when the disk is full.
-
-    A size of 0 disables it.
-    """
+    """The reserve file that the top of this module describes. A size of 0 disables it."""
 
     def __init__(self, directory: Path, size_bytes: int) -> None:
         self._path = directory / RESERVE_FILE

@@ -75,17 +75,12 @@ class LogTable:
         """Checksum of the last log row. The checksum of the next row continues from this value."""
         self.has_garbage = True
         self._cached_run: list[Entry] = []
-        """Cache of the log entries in the most recently loaded database row.
-
-        The next `load` usually starts in the same row.
-        """
+        """The entries of the row that was loaded last, because the next `load` usually starts in the same row."""
 
     def read(self, tail_bytes: int) -> RestoredLog:
-        """Read the log at startup and verify its checksums.
+        """Read the log at startup, and verify its checksums. Raises `DamagedRecord`.
 
-        Return the newest entries in full, and a summary of the older ones.
-
-        The newest rows are decoded up to a total of `tail_bytes`, and the last row always is. Raises `DamagedRecord`.
+        The newest rows are decoded up to a total of `tail_bytes`, and the last row always is.
         """
         base = self.start.base
         batch = BatchNumber(0)

@@ -284,7 +284,6 @@ def _inspect_log(
 
 @contextmanager
 def _collecting_problems(report: VolumeReport) -> Iterator[None]:
-    """Catch errors in the `with` block that indicate a damaged database. Describe them in `report.problems`."""
     try:
         yield
     except DamagedRecord as damage:
@@ -380,10 +379,6 @@ def _make_folder(folder: Path) -> None:
 
 
 def _unused_folder(directory: Path, name: str) -> Path:
-    """Return a path for a new folder in the `archive` directory.
-
-    Use `name` if it is free, and otherwise `name-2`, `name-3` and so on.
-    """
     folder = directory / ARCHIVE_FOLDER / name
     number = 1
     while folder.exists():
@@ -399,7 +394,6 @@ def _existing_files(directory: Path) -> list[str]:
 
 @contextmanager
 def _archiving(directory: Path) -> Iterator[None]:
-    """Convert an `OSError` raised in the block to `VolumeUnusable`."""
     try:
         yield
     except OSError as error:

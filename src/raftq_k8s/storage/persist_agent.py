@@ -290,12 +290,7 @@ def _completed(result: _T) -> "Future[_T]":
 
 
 def _decode(found: RaftPersistentData) -> _PersistedState:
-    """Decode and verify the value that the persist agent's `restore` method returned.
-
-    Return the state in the current format.
-
-    Raises `VolumeUnusable` if the value is malformed, is damaged or has a newer format.
-    """
+    """Return the restored state in the current format. Raises `VolumeUnusable` if it is invalid, damaged or too new."""
     try:
         if (version := found["raft"]["format"]) > FORMAT_VERSION:
             raise VolumeUnusable(

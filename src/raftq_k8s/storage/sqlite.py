@@ -65,9 +65,7 @@ _T = TypeVar("_T")
 class _WorkBatch(msgspec.Struct):
     writes: list[_PendingWrite]
     read: _PendingLoad | None = None
-    """A read to execute after this batch's writes, or `None` if there is none."""
     closing: bool = False
-    """Whether the volume is closed after this batch."""
     size_bytes: int = 0
 
     @property
@@ -104,13 +102,9 @@ class SqliteVolume:
         self._timer = OperationTimer()
         self._space = DiskSpace()
         self._unmeasured_bytes = 0
-        """Number of bytes written since the free disk space was last measured."""
         self._space_changed: Callable[[DiskSpace], None] = lambda space: None
         self._lock = threading.Lock()
-        """Lock that protects the storage thread's queue.
-
-        It ensures that no work is queued once `close` has been called.
-        """
+        """Ensures that no work is queued once `close` has been called."""
         self._queue: _Queue | None = None
         self._thread: threading.Thread | None = None
 

@@ -23,9 +23,7 @@ from raftq_k8s.raft.membership import Identity
 from raftq_k8s.transport.dialer import HostPort
 
 CHECK_TIMEOUT_S = 1.0
-"""Time limit in seconds for checking whether a disconnected peer has crashed.
-
-The peer counts as crashed if its port refuses a connection within this time.
+"""Seconds within which a disconnected peer's port must refuse a connection for the peer to count as crashed.
 
 An exiting process closes its listening socket within milliseconds of its connections. A longer test would gain little,
 because the followers start an election after their election timeout anyway.
@@ -39,8 +37,6 @@ first check would then wait in vain. It still continues, because it may only be 
 
 
 class AnsweredDial(NamedTuple):
-    """The result of a successful outgoing connection: the peer's address, and the process that answered there."""
-
     address: HostPort
     process: Identity
 

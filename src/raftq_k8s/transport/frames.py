@@ -113,10 +113,7 @@ class SendQueue:
         self._messages = 0
 
     def put(self, messages: Sequence[PeerMessage | RelayMessage]) -> int:
-        """Queue the messages, and return how many were dropped.
-
-        A message is dropped if it is too large or the queue is full.
-        """
+        """Queue the messages, and return how many were dropped because they were too large or the queue was full."""
         return sum(not self._put(message) for message in messages)
 
     def put_hello_frame(self, messages: Sequence[Hello]) -> None:

@@ -72,7 +72,6 @@ class PeerState:
         It is reset when discovery reports the peer, and when a connection that had been stable closes.
         """
         self.last_rejection: str | None = None
-        """The reason that the peer gave when it last rejected a connection from this node."""
         self.dialer: asyncio.Task[None] | None = None
         self.crash_check: asyncio.Task[None] | None = None
 
@@ -91,12 +90,7 @@ class PeerState:
         return discovered == name or (name.endswith(".svc") and discovered.startswith(f"{name}."))
 
     def address_of(self, process: Identity) -> HostPort | None:
-        """Return the address at which this node last connected to the peer, if `process` answered that connection.
-
-        Otherwise return `None`.
-
-        Only the most recent successful connection to the peer is remembered.
-        """
+        """Return the address of the last successful dial if `process` answered it, and otherwise `None`."""
         answered = self.answered
         return answered.address if answered is not None and answered.process.is_same_process(process) else None
 
@@ -146,7 +140,6 @@ def preferred_connection(connections: Sequence[PeerConnection], this_side: Membe
 
 
 def connections_to_close(connections: Sequence[PeerConnection], this_side: MemberId) -> list[PeerConnection]:
-    """Return the redundant connections to one peer that this member should close now."""
     kept = preferred_connection(connections, this_side)
     if kept is None:
         return []

@@ -67,8 +67,6 @@ class RecoveryRecord(msgspec.Struct, frozen=True):
 
 
 class BootstrapConfigMap(msgspec.Struct, frozen=True):
-    """The parsed contents of the ConfigMap `NAME-bootstrap` at one resourceVersion."""
-
     name: str
     uid: Uid
     resource_version: ResourceVersion
@@ -123,8 +121,6 @@ class ClusterNode(msgspec.Struct, frozen=True):
 
 
 class InformNode(msgspec.Struct, frozen=True):
-    """The decision to pass the result of reading the bootstrap ConfigMap to the local Raft node."""
-
     lookup: RecordLookup
 
 

@@ -229,7 +229,6 @@ class HandoverController:
         return holder_to_return_to(leader, self.successors.peers(answers)) is not None
 
     async def _ask(self, leader: LeaderHealth, is_enough: Callable[[Answers], bool]) -> Answers:
-        """Query the other members, and record their listeners."""
         if leader.drained:
             answers = await self.successors.ask_quickly()
         else:

@@ -67,8 +67,6 @@ STARTUP_S: Final = 10.0
 
 
 class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
-    """The health and recent history of the leader, as input to `decide_handover`."""
-
     pod: PodHealth | None
     """State of the leader's pod. See `Peer.pod`."""
     application_failed: bool = False

@@ -35,7 +35,6 @@ class DiskWatch:
         self.stall = DiskStall()
 
     async def run(self) -> None:
-        """Call `check` periodically until cancelled."""
         while True:
             is_waiting_leader = self._node.leadership().role == "leader" and self._node.status().disk_wait_ms > 0
             next_at = loop_time() + (_WAITING_LEADER_INTERVAL_S if is_waiting_leader else _INTERVAL_S)

@@ -81,7 +81,6 @@ class ListenerWatch:
         self._history.remember(ports, self.clock())
 
     async def confirm_ports(self) -> None:
-        """Find the routed ports again, and check them."""
         if self.refresh_ports is not None:
             await self.refresh_ports()
         self.check()
@@ -99,7 +98,6 @@ class ListenerWatch:
                 subscriber()
 
     async def run(self) -> None:
-        """Check the ports until cancelled."""
         try:
             while True:
                 self.check()

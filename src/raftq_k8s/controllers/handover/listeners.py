@@ -146,7 +146,6 @@ class ListenerHistory:
             port.forget_at = now + FORGET_AFTER_S
 
     def _summarize(self) -> None:
-        """Update the public attributes from the states of the ports."""
         ports = self._ports.items()
         states = [port.state for _, port in ports]
         self.listeners = Listeners(

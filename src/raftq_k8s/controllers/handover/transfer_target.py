@@ -45,8 +45,6 @@ _JUST_FAILED_S: Final = 10.0
 
 
 class PodHealth(msgspec.Struct, frozen=True):
-    """Whether a pod is Ready and whether it is terminating, as reported by Kubernetes."""
-
     ready: bool
     terminating: bool = False
     selected: bool = True

@@ -64,7 +64,6 @@ class PodController:
     # ----------------------------------------------------------------------------------------------------- watch events
 
     async def run(self) -> None:
-        """Run the kopf handlers until cancelled."""
         await NamespaceWatch(
             self._client,
             [PODS],

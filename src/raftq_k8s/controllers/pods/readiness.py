@@ -181,7 +181,6 @@ class PodReadiness(Reconciler):
         return self._outages.history(self._clock())
 
     def pod_changed(self, pod: WatchedPod, deleted: bool) -> None:
-        """Update the stored state of a pod from a watch event."""
         name = pod.metadata.name
         self._changed.add(name)
         self._is_watch_silent = False

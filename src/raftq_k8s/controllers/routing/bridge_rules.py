@@ -58,8 +58,6 @@ Target: TypeAlias = tuple[str | None, str]
 
 
 class Copy(NamedTuple):
-    """An endpoint with the ports of its EndpointSlice."""
-
     endpoint: Endpoint
     ports: tuple[EndpointPort, ...]
 

@@ -45,7 +45,6 @@ class BridgedPorts:
         return frozenset(each.slice_name for each in self.slots if self._numbers)
 
     def set_proxy(self, arguments: Iterable[str]) -> None:
-        """Record the arguments of this pod's proxy."""
         self._of_proxy = frozenset(map(int, _PROXY_PORT.findall(" ".join(arguments))))
 
     def set_requested(self, is_requested: bool, *, is_leading: bool) -> None:

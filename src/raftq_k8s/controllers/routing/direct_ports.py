@@ -81,14 +81,12 @@ class DirectPorts(Reconciler):
         self._is_fresh = False
 
     def set_declared(self, declared: tuple[ContainerPort, ...]) -> None:
-        """Record the ports that the containers of this pod declare."""
         if declared != self._pod.declared:
             self._pod = self._pod._replace(declared=declared)
             self._match()
             self._notify()  # the first sight of the pod also shows its proxy's ports
 
     async def run(self) -> None:
-        """Follow the Service until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch.run())
             tasks.create_task(super().run())

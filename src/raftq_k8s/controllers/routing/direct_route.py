@@ -155,7 +155,6 @@ class DirectRouteController(Reconciler):
         )
 
     async def run(self) -> None:
-        """Keep the direct route up to date until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(watch_serving_role(self._node, self._application, self._leadership_changed))
             tasks.create_task(super().run())

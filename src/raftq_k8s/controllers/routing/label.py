@@ -81,8 +81,6 @@ class LabelTimings(RetryDelays, frozen=True):
 
 
 class _Outcome(Enum):
-    """How a reconciliation has ended."""
-
     SETTLED = auto()
     """The labels need no further writes from this member."""
     OUTRANKED = auto()
@@ -114,7 +112,6 @@ class LabelController(Reconciler):
         self._timings = timings
 
         self._role: Leading | NotLeading | None = None
-        """The last observed role of this member. It is used to detect changes."""
         self._listed_at = 0.0
         """The time at which the pods were last listed, on the event loop's clock."""
         self._events: dict[MemberId, ObservedPod | None] = {}
@@ -217,7 +214,6 @@ class LabelController(Reconciler):
         self._loop.enqueue()
 
     async def run(self) -> None:
-        """Keep the pods' role labels up to date until cancelled."""
         self._role = None
         self.pending = True  # the first reconcile starts before the first call of `_role_changed`
         try:

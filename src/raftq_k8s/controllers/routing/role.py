@@ -51,8 +51,6 @@ def setup(context: Context) -> None:
 
 
 class RoutingRole(Reconciler):
-    """Tells the controllers of the label and the routes whether this member leads, holds the label, or defers."""
-
     def __init__(self, context: Context) -> None:
         super().__init__(log)
         settings = context.settings

@@ -39,7 +39,6 @@ class OwnSlices:
         """Whether a slice may contain this pod's address, according to the latest API responses."""
 
     def forget(self) -> None:
-        """Discard the cached slices."""
         self._slices = None
 
     async def read(self) -> Slices:

@@ -183,10 +183,7 @@ class EventBusTransport:
             self._receiver.failed(error)
 
     def _add_members(self) -> None:
-        """Add the other members from the cluster's bootstrap record to the known peers.
-
-        They are added even if the application has not reported them.
-        """
+        """Add the members in the bootstrap record to the known peers, even if the application has not reported them."""
         if self._receiver is None or (record := self._receiver.hello().bootstrap_record) is None:
             return
         own_name = self._receiver.hello().identity.member
