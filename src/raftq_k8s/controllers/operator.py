@@ -19,9 +19,9 @@ from raftq_k8s.controllers.routing import bridge, direct_route, label, role, rou
 from raftq_k8s.controllers.routing.bridge import BridgeController
 from raftq_k8s.controllers.routing.direct_route import DirectRouteController
 from raftq_k8s.controllers.routing.label import LabelController
-from raftq_k8s.controllers.routing.leader_routes import LeaderRoutes
 from raftq_k8s.controllers.routing.role import RoutingRole
 from raftq_k8s.controllers.routing.routed_ports import RoutedPorts
+from raftq_k8s.controllers.routing.services import LeaderRoutes
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.util.control_loop import all_completed
 

@@ -4,7 +4,7 @@ import pytest
 
 from raftq_k8s.agent import operator_setup
 from raftq_k8s.controllers.operator import Operator
-from raftq_k8s.controllers.routing.leader_routes import is_routed_to
+from raftq_k8s.controllers.routing.services import is_routed_to
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.errors import KubeForbidden
 from raftq_k8s.kube.objects import Endpoint, EndpointConditions, EndpointSlice, ObjectMeta, PodReference

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.routing.leader_routes import ROUTE_CHANGE_S, LeaderRoutes
+from raftq_k8s.controllers.routing.services import ROUTE_CHANGE_S, LeaderRoutes
 from raftq_k8s.kube.errors import KubeError, KubeRejected
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq

@@ -5,7 +5,7 @@ from collections import deque
 
 import pytest
 
-from raftq_k8s.controllers.routing.leader_routes import ROUTE_CHANGE_S
+from raftq_k8s.controllers.routing.services import ROUTE_CHANGE_S
 from raftq_k8s.controllers.routing.stale_routes import LAST_DELAY_S, PROXY_DELAY_S, REJECTED_DELAY_S, StaleRoutes
 from raftq_k8s.kube.errors import KubeForbidden, KubeUnreachable
 from tests.support.kube.fake_leadership import FakeNode
