@@ -7,7 +7,7 @@ from asyncio.subprocess import PIPE
 import pytest
 
 from raftq_k8s.cli.rebuild.remote_volume import RemoteVolume
-from raftq_k8s.cli.rebuild.replay import replay_folder
+from raftq_k8s.cli.rebuild.survey import replay_folder
 from raftq_k8s.node.offline_recovery import BackupHeader
 from raftq_k8s.storage.offline import inspect_volume
 from tests.support import processes

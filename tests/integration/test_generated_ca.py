@@ -13,9 +13,9 @@ from aiohttp import web
 from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
 from raftq_k8s.cli.optional.adopt.agents_ca import ConfigMapKey
-from raftq_k8s.cli.optional.adopt.connection import connect
 from raftq_k8s.cli.optional.adopt.injection import AdoptedProgram, AgentsInfo, wrapper_patch
 from raftq_k8s.cli.optional.adopt.patches import merge
+from raftq_k8s.cli.optional.adopt.snapshot import connect
 from raftq_k8s.client import Client
 from raftq_k8s.controllers import generated_ca
 from tests.support.agents.agent_process import run_command

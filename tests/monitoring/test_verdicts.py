@@ -16,7 +16,7 @@ from aiohttp import ClientSession
 
 from raftq_k8s.api import cluster, member_client, ui
 from raftq_k8s.cli import status
-from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
+from raftq_k8s.cli.common.agent_queries import fetch_cluster
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.output import as_text, format_seconds
 from raftq_k8s.cli.doctor import command as doctor

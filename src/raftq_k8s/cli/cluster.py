@@ -8,7 +8,7 @@ from typing import Annotated, TypeAlias
 import typer
 from rich.table import Table
 
-from raftq_k8s.cli.common.agent_settings import describe_rival_preference, fetch_settings
+from raftq_k8s.cli.common.agent_queries import describe_rival_preference, fetch_settings
 from raftq_k8s.cli.common.client_options import CommandClient, client_command
 from raftq_k8s.cli.common.output import (
     Exit,

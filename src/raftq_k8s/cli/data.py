@@ -3,9 +3,14 @@
 Values are JSON. They are pretty-printed on a terminal, and printed exactly as stored when the output is piped.
 """
 
+import gzip
+import heapq
+import io
+import json
 import re
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from pathlib import Path
 from typing import Annotated, Any, AnyStr, TypeAlias
 
@@ -14,10 +19,9 @@ import typer
 
 from raftq_k8s.cli.common.client_options import client_command
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
-from raftq_k8s.cli.key_table import key_table, one_line, printable
 from raftq_k8s.client import Change, Client, Consistency, ExpectedRevision, Order, Presence
 from raftq_k8s.client.http import key_path
-from raftq_k8s.client.listings import decode_listing, request_for
+from raftq_k8s.client.listings import ListingResponse, decode_listing, request_for
 from raftq_k8s.state.listings import Listing
 from raftq_k8s.state.write_text import check_patch, check_transaction
 from raftq_k8s.util.text_input import decode_text, to_utf8
@@ -25,6 +29,8 @@ from raftq_k8s.util.text_input import decode_text, to_utf8
 commands = typer.Typer()
 data = typer.Typer(name="data", help="Read, write and watch the replicated JSON document.", no_args_is_help=True)
 commands.add_typer(data, rich_help_panel=Panel.STATE)
+_encode_rows = msgspec.json.Encoder().encode_lines
+_decode_row = msgspec.json.Decoder(tuple[str, int, msgspec.Raw]).decode
 
 
 def _check_key(key: str | None) -> str | None:
@@ -347,3 +353,32 @@ def _read_json(argument: str) -> msgspec.Raw:
         start = text[:60].decode(errors="replace") + ("…" if len(text) > 60 else "")
         hint = "to read JSON from a file, use - < FILE; to store a plain string, use raftq data put --text"
         raise typer.BadParameter(f"{start!r} is not valid JSON: {reason} ({hint})") from None
+
+
+def key_table(listing: ListingResponse, *, sorts: bool) -> Iterator[bytes]:
+    """Return the lines of `raftq data get --prefix`, by name if `sorts` is true, and otherwise in the listing's order.
+
+    As Python objects, the rows would take many times the document's size, and sorting them would cost the agent
+    seconds. So each piece of the listing is sorted and compressed here, and the pieces are merged while they are
+    printed.
+    """
+    width = 0
+    pieces = []
+    for piece in listing.pieces():
+        width = max([width, *map(len, map(printable, piece))])
+        rows = [(key, at.revision, msgspec.Raw(one_line(bytes(at.value)))) for key, at in piece.items()]
+        pieces.append(gzip.compress(_encode_rows(sorted(rows) if sorts else rows), compresslevel=1))
+    readers = [map(_decode_row, gzip.GzipFile(fileobj=io.BytesIO(piece))) for piece in pieces]
+    return (
+        f"{printable(key):<{width}}  {revision:>9}  ".encode() + bytes(value) + b"\n"
+        for key, revision, value in (heapq.merge(*readers) if sorts else chain(*readers))
+    )
+
+
+def printable(key: str) -> str:
+    """Return the key for display in a terminal. If it has unprintable characters, return it as a JSON string."""
+    return key if key.isprintable() else json.dumps(key)
+
+
+def one_line(text: bytes) -> bytes:
+    return msgspec.json.format(text, indent=-1) if b"\n" in text else text

@@ -16,8 +16,8 @@ import typer
 from rich.console import Console, ConsoleOptions, RenderResult
 from rich.table import Table
 
+from raftq_k8s.cli.common.agent_queries import fetch_cluster
 from raftq_k8s.cli.common.client_options import client_command
-from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.output import Exit, Panel, fail, format_milliseconds, format_seconds, print_result, show
 from raftq_k8s.client import Client, ClientError, Failover
 from raftq_k8s.status.change_reasons import CHANGE_REASONS, describe_change

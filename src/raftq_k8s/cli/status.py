@@ -14,8 +14,8 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
+from raftq_k8s.cli.common.agent_queries import fetch_cluster
 from raftq_k8s.cli.common.client_options import client_command
-from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.live_view import LiveView
 from raftq_k8s.cli.common.output import (
     Exit,

@@ -11,7 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-from raftq_k8s.cli.rebuild.replay import replay
+from raftq_k8s.cli.rebuild.survey import replay
 from raftq_k8s.node.offline_recovery import BackupHeader, read_state
 from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.messages import Entry, EntryKind

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from raftq_k8s.cli.rebuild import comparison
-from raftq_k8s.cli.rebuild.replay import replay
+from raftq_k8s.cli.rebuild.survey import replay
 from raftq_k8s.raft import checksums, restored_copies
 from raftq_k8s.raft.messages import AppendEntries
 from tests.support.raft.restored_members import SNAPSHOT_ENTRIES, RestorableMembers, in_memory

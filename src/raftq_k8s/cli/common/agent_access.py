@@ -1,19 +1,25 @@
-"""Decides which servers a command connects to, and how it verifies them.
+"""Decides which servers a command connects to, how it verifies them, and which API token it sends.
 
 The command's options take precedence. Without `--ca-file`, a command in an agent's pod uses the TLS settings of that
 agent, so that `kubectl exec raftq-0 -- raftq status` needs no option.
+
+A sidecar's proxy loads this module, so it must not import typer.
 """
 
+import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urlsplit
 
-from raftq_k8s.client.http import normalize_endpoint
-from raftq_k8s.util.agent_address import split_url
+from raftq_k8s.client.http import BearerToken, normalize_endpoint
+from raftq_k8s.util.agent_address import current_token, split_url
 from raftq_k8s.util.host_port import parse_ip
 from raftq_k8s.util.text_input import trim
+
+if TYPE_CHECKING:
+    from raftq_k8s.cli.remote.cluster import RemoteCluster
 
 _THIS_MACHINE = "127.0.0.1"
 
@@ -72,3 +78,13 @@ def _host_of(address: str) -> str | None:
     with suppress(ValueError):
         return urlsplit(f"//{address}").hostname
     return None
+
+
+def choose_token(token_file: Path | None, remote: "RemoteCluster | None") -> BearerToken:
+    """Return the token in `token_file`, or else in the Secret that `remote` has read, or else in RAFTQ_TOKEN.
+
+    Raises `ValueError` if RAFTQ_TOKEN is chosen and is invalid.
+    """
+    if token_file is None and remote is not None and remote.token is not None:
+        return remote.token
+    return BearerToken(token_file or current_token(os.environ.get("RAFTQ_TOKEN", "")) or None)

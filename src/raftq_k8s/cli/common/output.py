@@ -266,3 +266,20 @@ def format_age(since: str | None) -> str:
         return format_seconds(max(0.0, time.time() - datetime.fromisoformat(since or "").timestamp()))
     except ValueError:
         return "-"
+
+
+def say(text: str) -> None:
+    """Show progress on standard error, so that standard output has only the result."""
+    print(text, file=sys.stderr, flush=True)
+
+
+class Waiting:
+    """Shows what a loop waits for, whenever that changes."""
+
+    def __init__(self) -> None:
+        self._said: set[str] = set()
+
+    def say(self, text: str) -> None:
+        if text not in self._said:
+            self._said.add(text)
+            say(f"  {text}")

@@ -17,8 +17,7 @@ from rich.live import Live
 
 from raftq_k8s.cli.common.client_options import AsJson
 from raftq_k8s.cli.common.output import Exit, Panel, broken_pipe_exit_code, fail, show
-from raftq_k8s.cli.demo.failover import DemoReport, DemoState, fail_over_endlessly, play
-from raftq_k8s.cli.demo.failover_view import INTRODUCTION, draw
+from raftq_k8s.cli.demo.failover import INTRODUCTION, DemoReport, DemoState, draw, fail_over_endlessly, play
 from raftq_k8s.cli.demo.local_cluster import ClusterFailed, LocalCluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
 from raftq_k8s.util import nonblocking_output
@@ -134,8 +133,7 @@ async def _run(kills: int, nodes: int, output: str) -> DemoReport:
 async def _run_routing(kills: int, nodes: int, output: str) -> DemoReport:
     # Import late, because `raftq --help` loads this module, and needs neither a web server nor the controllers.
     from raftq_k8s.cli.demo.local_pods import local_service
-    from raftq_k8s.cli.demo.routing import RoutingDemo
-    from raftq_k8s.cli.demo.routing_view import draw_routing, introduction, print_progress
+    from raftq_k8s.cli.demo.routing import RoutingDemo, draw_routing, introduction, print_progress
 
     cancel = _cancel_on_signals()
     if output == "page" and not _on_terminal():

@@ -50,13 +50,13 @@ from raftq_k8s.cli.doctor.environment import (
     check_peers,
     check_settings,
     check_volume,
+    does_reading_hang,
+    does_writing_hang,
 )
-from raftq_k8s.cli.doctor.hung_volume import does_reading_hang, does_writing_hang
 from raftq_k8s.cli.doctor.installation import lost_agent
 from raftq_k8s.cli.doctor.installation.backups import BACKUP, check_backups
 from raftq_k8s.cli.doctor.installation.issue import PodFinding
-from raftq_k8s.cli.doctor.installation.monitoring import check_monitoring
-from raftq_k8s.cli.doctor.installation.pod_monitor import MONITORING
+from raftq_k8s.cli.doctor.installation.monitoring import MONITORING, check_monitoring
 from raftq_k8s.cli.doctor.installation.rollout import excuse_voters
 from raftq_k8s.cli.doctor.installation.snapshot import runs_agent
 from raftq_k8s.cli.doctor.node_proxies import NODE_PROXY, NodeProxies, check_node_proxies, judge_node_proxies

@@ -2,16 +2,19 @@
 
 This check reads the Services' EndpointSlices. The agents look only at the labels and the readiness of their pods, so
 they cannot detect a wrong selector, a wrong target port, or a lagging EndpointSlice controller.
+
+An ingress controller such as Traefik sends nothing to a terminating pod, and applies the next change seconds later.
+Requests therefore fail in every rollout if the backend is a Service that selects the leader label.
 """
 
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple
+from contextlib import suppress
+from typing import Any, NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.installations import NAME_LABEL, list_installed
 from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
-from raftq_k8s.cli.doctor.ingress import read_ingresses
 from raftq_k8s.cli.doctor.installation.issue import with_commands
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.pod_model import FOLLOWER, LEADER
@@ -19,8 +22,9 @@ from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES, reserved_sl
 from raftq_k8s.controllers.routing.services import selecting_services
 from raftq_k8s.features.leader_services.definition import SOURCE_LABEL
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import SERVICE_LABEL, EndpointSlice, Service
-from raftq_k8s.kube.resources import ENDPOINT_SLICES, POD_METADATA, PODS, SERVICES
+from raftq_k8s.kube.resources import ENDPOINT_SLICES, HTTP_ROUTES, INGRESSES, POD_METADATA, PODS, SERVICES
 from raftq_k8s.kube.slice_writes import is_managed_by_agents
 from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.raft.types import MemberId
@@ -272,3 +276,38 @@ def _describe_direct_ports(service: ServiceEndpoints, place: KubeContext) -> Fin
     found = f"the EndpointSlices of the direct route {service.name} have ports that the Service lacks: {names}"
     advice = f"OpenShift's router may send clients to these ports. If this persists, check that {requirement}:"
     return Finding.warning(CHECK, found, with_commands(advice, commands))
+
+
+def _ingress_backends(spec: dict[str, Any], namespace: str) -> Iterator[str]:
+    paths = [path for rule in spec.get("rules") or () for path in rule.get("http", {}).get("paths") or ()]
+    for backend in (spec.get("defaultBackend", {}), *(path["backend"] for path in paths)):
+        if "service" in backend:
+            yield backend["service"]["name"]
+
+
+def _http_route_backends(spec: dict[str, Any], namespace: str) -> Iterator[str]:
+    for backend in (each for rule in spec.get("rules") or () for each in rule.get("backendRefs") or ()):
+        if (backend.get("kind", "Service"), backend.get("namespace", namespace)) == ("Service", namespace):
+            yield backend["name"]
+
+
+_INGRESS_KINDS = (
+    (INGRESSES, _ingress_backends, "traefik.ingress.kubernetes.io/service.nativelb"),
+    (HTTP_ROUTES, _http_route_backends, "traefik.io/service.nativelb"),
+)
+"""Each kind, how to find its backends, and the Service's annotation with which Traefik uses the cluster IP instead."""
+
+
+async def read_ingresses(api: KubeApi, services: tuple[Service, ...]) -> dict[str, list[str]]:
+    """Return the objects that use each Service's endpoints, as in `{"web": ["the Ingress shop"]}`.
+
+    A kind that cannot be listed, for lack of a permission or of its CRD, is left out.
+    """
+    found: dict[str, list[str]] = {each.metadata.name: [] for each in services}
+    for resource, backends, native in _INGRESS_KINDS:
+        affected = {each.metadata.name for each in services if each.metadata.annotations.get(native) != "true"}
+        with suppress(KubeError):
+            for each in await api.list(resource):
+                for name in affected.intersection(backends(each.get("spec", {}), api.namespace)):
+                    found[name].append(f"the {resource.kind} {each['metadata']['name']}")
+    return found

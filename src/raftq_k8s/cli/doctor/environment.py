@@ -7,6 +7,8 @@ import asyncio
 import os
 import shutil
 import socket
+import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
@@ -33,6 +35,7 @@ from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError, KubeNotFound
 from raftq_k8s.kube.resources import CONFIG_MAPS, ENDPOINT_SLICES, PODS, SECRETS, SERVICES, STATEFUL_SETS, Resource
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.status.node import DISK_STALLED_S
 from raftq_k8s.status.verdict.facts import ClusterView
 from raftq_k8s.storage.permissions import check_access
 from raftq_k8s.storage.volume import VolumeUnusable
@@ -52,6 +55,14 @@ _CPU_STATISTICS = Path("/sys/fs/cgroup/cpu.stat")
 
 _Right: TypeAlias = tuple[str, Resource[Any], str]
 """An RBAC permission: the verb, the resource, and the name of the object or an empty string."""
+_READ = "import os, sys; os.path.isfile(sys.argv[1]) and open(sys.argv[1], 'rb').read(1)"  # leaves a pipe unread
+_WRITE = """
+import os, sys, tempfile
+with tempfile.TemporaryFile(dir=sys.argv[1], buffering=0) as file:
+    file.write(b"0")
+    os.fsync(file.fileno())
+os.statvfs(sys.argv[1])
+"""
 
 
 def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding]:
@@ -403,3 +414,33 @@ async def check_bootstrap_record(api: KubeClient, planned: ResolvedConfig, view:
         return conflict
     cluster = "no cluster yet" if found.record is None else f"cluster {found.record.cluster}"
     return Finding.ok("bootstrap", f"ConfigMap {name} records {cluster}")
+
+
+async def does_reading_hang(file: Path | None) -> bool:
+    return file is not None and await asyncio.to_thread(_hangs, _READ, file)
+
+
+async def does_writing_hang(folder: Path) -> bool:
+    return await asyncio.to_thread(_hangs, _WRITE, folder)
+
+
+def _hangs(program: str, path: Path) -> bool:
+    """Return whether the program still runs after `DISK_STALLED_S`. Later checks report any error that ends it.
+
+    This child process touches the volume before `raftq doctor` itself does. A thread would not do: no signal ends a
+    call that waits for a frozen file system, so the command could not exit, and `kubectl exec` would never return.
+    """
+    command = [sys.executable, "-I", "-S", "-c", program, str(path)]
+    try:
+        child = subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+        )
+    except OSError:
+        return False
+    with suppress(subprocess.TimeoutExpired):
+        child.wait(DISK_STALLED_S)
+        return False
+    child.kill()
+    with suppress(subprocess.TimeoutExpired):
+        child.wait(1.0)
+    return True

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from raftq_k8s.cli.common.agent_settings import fetch_settings
+from raftq_k8s.cli.common.agent_queries import fetch_settings
 from raftq_k8s.cli.common.client_options import CommandClient
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.installations import NOFAILOVER_ANNOTATION, agent_variable

@@ -1,14 +1,19 @@
-"""Finds a proxy that refuses clients at its connection limit. Only the proxy's own metrics show that."""
+"""Finds a proxy that a CPU limit slows down, or that refuses clients at its connection limit.
+
+The CPU limit is read from the pods, not from the Helm values, because a LimitRange can add one. Only the proxy's own
+metrics show the refusals.
+"""
 
 import asyncio
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from raftq_k8s.cli.common.findings import Finding
-from raftq_k8s.cli.doctor.installation.proxy import find_proxies
+from raftq_k8s.cli.common.installations import AGENT
 from raftq_k8s.client import ClientError
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
+from raftq_k8s.kube.objects import Container, Pod
 
 if TYPE_CHECKING:
     from raftq_k8s.cli.remote.cluster import RemoteCluster
@@ -17,6 +22,38 @@ PROXY = "proxy"
 _TIMEOUT_S = 3.0
 _NEARLY_FULL = 0.9
 """The share of its limit from which a proxy that has refused clients counts as still refusing them."""
+_METRICS_PORT = "proxy-metrics"
+"""Identifies the proxy, together with the agent's image. In a user's StatefulSet, the container can have any name."""
+
+
+def find_proxies(pod: Pod) -> Iterator[tuple[Container, int]]:
+    """Yield each proxy container of a pod, with the port of its metrics."""
+    image = next((each.image for each in pod.spec.containers if each.name == AGENT), None)
+    for container in pod.spec.containers:
+        if container.image == image:
+            yield from ((container, port.container_port) for port in container.ports if port.name == _METRICS_PORT)
+
+
+def find_limited_proxy(pods: Iterable[Pod]) -> Container | None:
+    """Return a proxy container whose CPU limit is below one core, which is the most that a proxy uses."""
+    for pod in pods:
+        for container, _ in find_proxies(pod):
+            limit = container.resources.limits.get("cpu", "")  # the API server writes 0.5 as 500m
+            if limit.endswith("m") and float(limit[:-1]) < 1000:
+                return container
+    return None
+
+
+def values_without_cpu_limit(proxy: Container) -> Iterator[str]:
+    """Yield the Helm values that give the proxy its current resources, except for the CPU limit.
+
+    They repeat the requests and the memory limit, because a proxy with any value in `proxy.resources` inherits nothing.
+    """
+    limits = {name: quantity for name, quantity in proxy.resources.limits.items() if name != "cpu"}
+    for kind, quantities in (("limits", limits), ("requests", proxy.resources.requests)):
+        for name in ("cpu", "memory", "ephemeral-storage"):
+            if name in quantities:
+                yield f"proxy.resources.{kind}.{name}={quantities[name]}"
 
 
 async def check_proxies(remote: "RemoteCluster") -> list[Finding]:

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
 import typer
 
 from raftq_k8s.cli.common.client_options import AsJson, run_work
-from raftq_k8s.cli.common.output import Exit, Panel, fail
-from raftq_k8s.cli.rebuild.progress import say
+from raftq_k8s.cli.common.output import Exit, Panel, fail, say
 from raftq_k8s.kube.errors import KubeError, KubeRejected
 
 if TYPE_CHECKING:

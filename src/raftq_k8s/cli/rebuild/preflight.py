@@ -7,13 +7,12 @@ from contextlib import redirect_stdout, suppress
 from typing import Any, Final, NamedTuple
 
 from raftq_k8s.cli.common.installations import AGENT
-from raftq_k8s.cli.common.output import confirm
+from raftq_k8s.cli.common.output import confirm, say
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.doctor.installation.images import check_image
 from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.rebuild.agents import Poll, SeenCluster, ask_agents
 from raftq_k8s.cli.rebuild.installation import CannotContinue, Installation
-from raftq_k8s.cli.rebuild.progress import say
 from raftq_k8s.cli.rebuild.temporary_pod import create_pod, exceeds_quota, temporary_pod
 from raftq_k8s.controllers.object_names import bootstrap_record
 from raftq_k8s.kube.errors import KubeConflict, KubeRejected, KubeUpgradeRefused

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from raftq_k8s.cli.common.output import format_bytes, print_result, warn
+from raftq_k8s.cli.common.output import Waiting, format_bytes, print_result, say, warn
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.rebuild import stopped_agents
 from raftq_k8s.cli.rebuild.agents import SeenCluster, ask_agent
@@ -36,7 +36,6 @@ from raftq_k8s.cli.rebuild.file_comparison import (
 from raftq_k8s.cli.rebuild.installation import CannotContinue, Installation
 from raftq_k8s.cli.rebuild.note import Note, Phase
 from raftq_k8s.cli.rebuild.preflight import GUIDE, Permission, Situation, confirm_stop, require_permissions
-from raftq_k8s.cli.rebuild.progress import Waiting, say
 from raftq_k8s.cli.rebuild.remote_volume import RemoteVolume, VolumeFailed
 from raftq_k8s.cli.rebuild.stopped_agents import StoppedAgents
 from raftq_k8s.cli.rebuild.survey import Survey

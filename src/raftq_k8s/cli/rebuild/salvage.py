@@ -14,8 +14,8 @@ from raftq_k8s.cli.common.atomic_file import atomic_file
 from raftq_k8s.cli.common.output import Exit, print_result, warn
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.rebuild.comparison import Copy, Verdict, compare_copies, count_missing_writes
+from raftq_k8s.cli.rebuild.file_comparison import compare_documents, hash_values
 from raftq_k8s.cli.rebuild.installation import CannotContinue
-from raftq_k8s.cli.rebuild.key_differences import compare_documents, hash_values
 from raftq_k8s.cli.rebuild.note import Note, Phase
 from raftq_k8s.cli.rebuild.preflight import Situation, check_claims, confirm_stop
 from raftq_k8s.cli.rebuild.salvage_report import CopyRow, SalvageReport, SavedFile, draw_report

@@ -10,7 +10,7 @@ from rich.table import Table
 from rich.text import Text
 
 from raftq_k8s.cli.common.output import format_count
-from raftq_k8s.cli.rebuild.key_differences import KeyDifference
+from raftq_k8s.cli.rebuild.file_comparison import KeyDifference
 
 
 class CopyRow(msgspec.Struct, frozen=True, kw_only=True):

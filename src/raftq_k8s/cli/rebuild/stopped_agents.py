@@ -12,15 +12,14 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftq_k8s.cli.common.installations import AGENT
+from raftq_k8s.cli.common.output import Waiting, say
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.rebuild.installation import CannotContinue, Manifest
-from raftq_k8s.cli.rebuild.mount_delays import explain_delay
 from raftq_k8s.cli.rebuild.note import ANNOTATION, TEMPORARY_LABEL, Note, Phase
 from raftq_k8s.cli.rebuild.preflight import Situation
-from raftq_k8s.cli.rebuild.progress import Waiting, say
 from raftq_k8s.cli.rebuild.remote_volume import RemoteVolume
-from raftq_k8s.cli.rebuild.temporary_pod import CONTAINER, create_pod, temporary_pod
+from raftq_k8s.cli.rebuild.temporary_pod import CONTAINER, create_pod, explain_delay, temporary_pod
 from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, parse_config_map
 from raftq_k8s.controllers.object_names import bootstrap_record
 from raftq_k8s.kube.errors import KubeConflict, KubeNotFound, KubeRejected

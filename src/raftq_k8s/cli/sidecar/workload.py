@@ -1,11 +1,12 @@
-"""Finds the StatefulSet that gets the agent, and removes a sidecar that it already has."""
+"""Finds the StatefulSet that gets the agent, with its Services and NetworkPolicies, and removes an earlier sidecar."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from raftq_k8s.cli.common.installations import AGENT, SIDECAR_LABEL
 from raftq_k8s.cli.sidecar.documents import Manifest
 from raftq_k8s.controllers import object_names
+from raftq_k8s.kube.rules.network_policies import Direction, PodPeer, PolicyPort, Restriction
 
 MIN_REPLICAS: Final = 3
 WARNING: Final = "Warning: "
@@ -14,6 +15,7 @@ _MAX_REPLICAS: Final = 10_000
 _LEADER_SERVICE: Final = "a leader Service (docs/optional/leader-services.md)"
 _CONTAINERS: Final = (AGENT, object_names.PROXY_CONTAINER, "raftq-volume")
 _VOLUMES: Final = ("raftq-kubernetes-api", "raftq-auth", "raftq-credentials")
+POLICY_API: Final = "networking.k8s.io/v1"
 
 
 class Unsuitable(Exception):
@@ -149,3 +151,47 @@ def _replicas(statefulset: Manifest, manifests: list[Manifest], bound: str = "mi
     scaled = (each.get(bound) for each in scalers if target <= each["scaleTargetRef"].items())
     replicas = next(scaled, statefulset["spec"].get("replicas"))
     return 1 if replicas is None else int(replicas)
+
+
+def services_of(workload: Workload) -> list[Manifest]:
+    """Return the Services that select all of the StatefulSet's pods."""
+    selectors = ((each, selector_of(each)) for each in workload.neighbours("Service"))
+    return [each for each, selector in selectors if selector and selector.items() <= workload.labels.items()]
+
+
+def selector_of(service: Manifest) -> dict[str, str]:
+    return service["spec"].get("selector") or {}
+
+
+def is_headless(service: Manifest) -> bool:
+    return bool(service["spec"].get("clusterIP") == "None")
+
+
+def target_of(port: Manifest, declared: Sequence[Manifest]) -> PolicyPort | None:
+    """Return the pod's port to which a Service's port leads, or `None` if no container has the port that it names."""
+    target, protocol = port.get("targetPort") or port["port"], port.get("protocol") or "TCP"
+    for each in declared:
+        if target in (each.get("name"), each["containerPort"]) and (each.get("protocol") or "TCP") == protocol:
+            return PolicyPort(each["containerPort"], each.get("name") or "", protocol)
+    return PolicyPort(target, "", protocol) if isinstance(target, int) else None
+
+
+def restriction_of(workload: Workload, direction: Direction) -> Restriction:
+    """Return the policies that restrict the pods. A wrong answer would block clients, so a doubt is an error."""
+    found = [each for each in workload.neighbours("NetworkPolicy") if each.get("apiVersion") == POLICY_API]
+    pod = PodPeer(labels=workload.labels)
+    known = {None, workload.namespace, *(each["metadata"].get("namespace") for each in services_of(workload))}
+    doubtful = [each for each in found if each["metadata"].get("namespace") not in known]
+    if names := Restriction(map(_with_policy_types, doubtful), pod, direction).names:
+        raise Unsuitable(
+            f"the NetworkPolicy {names[0]} names a namespace and the StatefulSet does not, so it may or may not "
+            "restrict the pods; set the StatefulSet's namespace"
+        )
+    return Restriction(map(_with_policy_types, found), pod, direction)
+
+
+def _with_policy_types(policy: Manifest) -> Manifest:
+    """Return a copy of a NetworkPolicy with the default that Kubernetes gives its `policyTypes`."""
+    spec = policy.get("spec") or {}
+    types = spec.get("policyTypes") or (["Ingress", "Egress"] if spec.get("egress") else ["Ingress"])
+    return policy | {"spec": spec | {"policyTypes": types}}

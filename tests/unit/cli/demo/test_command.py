@@ -8,8 +8,7 @@ from rich.console import Console
 
 from raftq_k8s.cli.app import run
 from raftq_k8s.cli.demo import command
-from raftq_k8s.cli.demo.failover import DemoReport, DemoState, Kill, announce_page
-from raftq_k8s.cli.demo.failover_view import draw
+from raftq_k8s.cli.demo.failover import DemoReport, DemoState, Kill, announce_page, draw
 from raftq_k8s.cli.demo.local_cluster import LocalAgent, LocalCluster
 from raftq_k8s.node.status import NodeStatus, RaftRole
 

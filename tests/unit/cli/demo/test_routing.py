@@ -5,8 +5,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftq_k8s.cli.demo.local_cluster import ClusterFailed, LocalAgent
-from raftq_k8s.cli.demo.routing import RoutingReport, TimelineEntry
-from raftq_k8s.cli.demo.routing_view import draw_routing, introduction
+from raftq_k8s.cli.demo.routing import RoutingReport, TimelineEntry, draw_routing, introduction
 from raftq_k8s.client.http import RequestNotSent
 
 GOOD = RoutingReport(3, 1, [0.02], 12345, 0, 0, most_labelled_at_once=1, pod_changes=1234, responses={})

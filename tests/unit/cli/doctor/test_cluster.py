@@ -1,6 +1,10 @@
-"""Each problem of the cluster is reported with advice."""
+"""Each problem of the cluster is reported with advice.
+
+`raftq doctor` warns of the archive of a rolled-back volume, and says how to copy and delete it.
+"""
 
 import re
+import shlex
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -8,6 +12,7 @@ import pytest
 
 from raftq_k8s.api.cluster_view import StatusReport
 from raftq_k8s.cli.common.findings import Severity
+from raftq_k8s.cli.common.suggestions import KubeContext
 from raftq_k8s.cli.doctor import cluster as checks
 from raftq_k8s.cli.doctor.cluster import MemberTiming, check_members, clock_difference_s, read_timing
 from raftq_k8s.client.errors import ProblemDetails, RequestRejected, TokenUnreadable, Unauthorized, Unreachable
@@ -17,9 +22,11 @@ from raftq_k8s.status.document_size import DocumentSize
 from raftq_k8s.status.node import Failover
 from raftq_k8s.status.verdict.facts import LabelReport
 from tests.support.cli.cluster_views import cluster
+from tests.support.cli.stuck_objects import advised_steps
 
 BLANK = {"term": None, "waiting_for": "waiting to be added to the cluster"}
 AWAY = {"role": "away", "answered_s_ago": None}
+ARCHIVE = "/my data/archive/5eed-rolled-back"
 
 
 def reports(*members, **fields):
@@ -334,3 +341,27 @@ def test_only_repeated_recent_unplanned_elections_are_a_warning(reasons, cause, 
     changes = [Failover(0.0, "raftq-1", "raftq-0", term, each, 500.0, cause) for term, each in enumerate(reasons)]
     found = problems(cluster(at=age_s, failovers=tuple(changes)))
     assert states(found) == ({"elections": Severity.WARNING} if is_reported else {})
+
+
+def archive_findings(**member):
+    findings = check_members(cluster(by_member={1: member}), {}, KubeContext("shop", context="prod"))
+    return [each for each in findings if each.check == "archives"]
+
+
+def test_member_without_an_archive_gives_no_finding():
+    assert archive_findings() == []
+
+
+def test_advice_copies_and_deletes_the_archive_in_the_running_pod():
+    [finding] = archive_findings(rolled_back_archives=(ARCHIVE,), pod_ready=True)
+    assert finding.state is Severity.WARNING
+    copy, delete = map(shlex.split, advised_steps(finding.advice))
+    assert copy[:6] == ["kubectl", "--context", "prod", "--namespace", "shop", "cp"]
+    assert copy[-2:] == [f"raftq-1:{ARCHIVE}", "./raftq-1-5eed-rolled-back"]
+    assert delete[5:] == ["exec", "raftq-1", "--container", "agent", "--", "rm", "-r", ARCHIVE]
+
+
+def test_advice_outside_kubernetes_needs_no_kubectl():
+    [finding] = archive_findings(rolled_back_archives=(ARCHIVE,))
+    assert ARCHIVE in finding.found
+    assert "kubectl" not in finding.advice

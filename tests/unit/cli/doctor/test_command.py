@@ -9,7 +9,7 @@ import pytest
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.output import as_text
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
-from raftq_k8s.cli.doctor import command, endpoints, hung_volume
+from raftq_k8s.cli.doctor import command, endpoints, environment
 from raftq_k8s.cli.doctor.command import _servers_to_ask
 from raftq_k8s.cli.doctor.installation.diagnosis import Diagnosis
 from raftq_k8s.cli.doctor.installation.lost_agent import LostAgent, describe_lost_agent
@@ -161,8 +161,8 @@ async def test_slow_checks_of_optional_features_get_one_warning_without_their_na
 
 def test_hung_volume_is_reported_without_touching_it_or_its_token(raftq, monkeypatch, tmp_path):
     for program in ("_READ", "_WRITE"):
-        monkeypatch.setattr(hung_volume, program, "import time; time.sleep(60)")
-    monkeypatch.setattr(hung_volume, "DISK_STALLED_S", 0.05)
+        monkeypatch.setattr(environment, program, "import time; time.sleep(60)")
+    monkeypatch.setattr(environment, "DISK_STALLED_S", 0.05)
     settings = "--name", "a-0", "--data", str(tmp_path), "--peers", "a-0=127.0.0.1:7400"
     code, out, _ = raftq("doctor", "--json", "--token-file", str(tmp_path / "unreadable"), "--", *settings)
     findings = {finding["check"]: finding["state"] for finding in json.loads(out)["findings"]}

@@ -5,7 +5,7 @@ from unittest import mock
 import pytest
 
 from raftq_k8s.cli.common.output import Exit
-from raftq_k8s.cli.rebuild.key_differences import hash_values
+from raftq_k8s.cli.rebuild.file_comparison import hash_values
 from raftq_k8s.cli.rebuild.note import Phase
 from raftq_k8s.kube.errors import KubeUnreachable
 from raftq_k8s.node.offline_recovery import read_backup

@@ -4,8 +4,9 @@ For example, one stuck pod makes the other agents of a new cluster wait, so only
 a pod cannot be scheduled because its volume is missing, only the missing volume is reported.
 """
 
+import shlex
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -13,7 +14,6 @@ from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.installations import AGENT, agent_variable, label_key_of
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
 from raftq_k8s.cli.doctor.discovery import check_discovery
-from raftq_k8s.cli.doctor.installation import sidecar
 from raftq_k8s.cli.doctor.installation.containers import check_container, check_gates, check_restarts
 from raftq_k8s.cli.doctor.installation.deletions import check_accounts, check_deleted_claims
 from raftq_k8s.cli.doctor.installation.helm_record import CHART, HelmRecord, check_record
@@ -28,7 +28,7 @@ from raftq_k8s.cli.doctor.installation.issue import (
     with_commands,
     with_values,
 )
-from raftq_k8s.cli.doctor.installation.lost_agent import describe_lost_agent
+from raftq_k8s.cli.doctor.installation.lost_agent import CHECK, describe_lost_agent
 from raftq_k8s.cli.doctor.installation.network import (
     EGRESS_VALUE,
     GUIDE,
@@ -43,18 +43,26 @@ from raftq_k8s.cli.doctor.installation.placement import (
     check_scheduling,
     check_volume_supply,
 )
-from raftq_k8s.cli.doctor.installation.proxy import find_limited_proxy, values_without_cpu_limit
-from raftq_k8s.cli.doctor.installation.restore import check_restore
-from raftq_k8s.cli.doctor.installation.rollout import excuse_symptom, find_replaced_pods
+from raftq_k8s.cli.doctor.installation.rollout import (
+    check_rollout,
+    describe_stuck_pods,
+    excuse_symptom,
+    find_replaced_pods,
+    find_stuck_pods,
+)
 from raftq_k8s.cli.doctor.installation.snapshot import ReleaseObjects, ReleaseSnapshot, runs_agent
-from raftq_k8s.cli.doctor.installation.stalled_rollout import check_rollout, describe_stuck_pods, find_stuck_pods
+from raftq_k8s.cli.doctor.proxy_limit import find_limited_proxy, values_without_cpu_limit
 from raftq_k8s.cli.doctor.shared_node import check_separate_nodes
+from raftq_k8s.cli.rebuild.note import TEMPORARY_LABEL, Phase, read_note
+from raftq_k8s.cli.sidecar import guard
 from raftq_k8s.kube.objects import Pod
+from raftq_k8s.kube.rules.disruption_budgets import BUDGET_REMEDY, find_budget_problem
 
 _MAX_NAMES = 5
 _ARGO_CD_GUIDE = "docs/gitops.md#replace-the-statefulset-with-argo-cd-or-flux"
 _UPGRADE_FIRST = "Upgrade the Helm release with your values file, but without --wait"
 """With `--wait`, Helm would wait for pods that only the next step repairs."""
+_SIDECAR_GUIDE: Final = "docs/own-statefulset.md"
 
 
 class Diagnosis(NamedTuple):
@@ -82,7 +90,7 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
     findings[:0] = _check_services(seen, place)
     findings[:0] = check_accounts(seen.deleted_accounts, place)
     findings += (found for each in seen.releases for found in _check_proxy(each))
-    findings += (found for each in seen.releases for found in sidecar.check_sidecar(each))
+    findings += (found for each in seen.releases for found in check_sidecar(each))
     findings += (found for each in seen.releases for found in check_separate_nodes(each))
     has_cause = any(each.state is Severity.ERROR for each in findings)
     for record in _relevant_records(seen, release, has_cause=has_cause):
@@ -180,7 +188,7 @@ def _check_policies(release: ReleaseObjects) -> Iterator[Finding]:
         )
         yield Finding.warning("network", found, advice)
     for missing in find_missing_rules(release.network):
-        advice = f"allow these connections in a NetworkPolicy (see {sidecar.GUIDE if release.is_sidecar else GUIDE})"
+        advice = f"allow these connections in a NetworkPolicy (see {_SIDECAR_GUIDE if release.is_sidecar else GUIDE})"
         if _has_top_level_values(release):
             if missing.direction == "egress":
                 policy, section, values = f"{release.name}-egress", "networkPolicy.egress", [EGRESS_VALUE]
@@ -206,7 +214,7 @@ def _check_proxy(release: ReleaseObjects) -> Iterator[Finding]:
     )
     advice = "remove the limit, or set it to 1 if a ResourceQuota or LimitRange requires one"
     if release.is_sidecar:
-        advice += f". To set it, run raftq sidecar with --resources limits.cpu=1 ({sidecar.GUIDE})"
+        advice += f". To set it, run raftq sidecar with --resources limits.cpu=1 ({_SIDECAR_GUIDE})"
     else:
         advice += ". The proxy inherits the agent's resources unless you set the Helm value proxy.resources"
     if _has_top_level_values(release):
@@ -225,7 +233,7 @@ def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodF
         if _rank(trouble) == least:
             others = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
             found = f"{', '.join(names[:_MAX_NAMES])}{others}: {trouble.found}"
-            advice = sidecar.advise_sidecar(trouble) if release.is_sidecar else trouble.advice
+            advice = advise_sidecar(trouble) if release.is_sidecar else trouble.advice
             remedy = place.fill_in(advice.replace("POD", names[0]))
             if trouble.replaces_claim:
                 remedy = _replace_claims(remedy, release, place, names)
@@ -381,3 +389,67 @@ def _cure(advice: str, release: ReleaseObjects, place: KubeContext, names: Seque
     if delete:
         return with_values(advice, values, with_commands(f"{_UPGRADE_FIRST}. Then delete the stuck pods:", delete))
     return with_values(advice, values, f"{_UPGRADE_FIRST}.")
+
+
+def check_restore(release: ReleaseObjects, place: KubeContext) -> Finding | None:
+    """Report a `raftq salvage` or `raftq rebuild` that has not ended, or that has left the agents stopped.
+
+    The finding is an error if the agents are stopped, which explains every missing pod, and otherwise a warning.
+    """
+    statefulset = release.statefulset
+    if statefulset is None:
+        return None
+    has_temporary_pods = any(TEMPORARY_LABEL in each.metadata.labels for each in release.unlisted_pods)
+    generation = 0 if has_temporary_pods else statefulset.metadata.generation  # the note still explains such pods
+    if (note := read_note(statefulset.metadata.annotations, generation)) is None:
+        return None
+    name = statefulset.metadata.name
+    is_stopped = has_temporary_pods or not release.wanted_pods
+    if not is_stopped and note.phase in (Phase.STOPPED, Phase.SALVAGED):
+        return None  # somebody has started the agents on their unchanged volumes
+    if note.phase is Phase.SALVAGED:
+        advice = with_commands(
+            "start a new cluster from one of the saved files, or start the agents on their unchanged volumes:",
+            [place.raftq("rebuild FILE"), place.kubectl(f"scale statefulset {name} --replicas={note.replicas}")],
+        )
+        return Finding.error("restore", f"raftq salvage has finished, and has left the pods of {name} stopped", advice)
+    found = f"a {' '.join(note.arguments[:1])} of {name} is still running, or was interrupted"
+    advice = with_commands("to finish an interrupted run, repeat it:", [place.raftq(shlex.join(note.arguments))])
+    return Finding.error("restore", found, advice) if is_stopped else Finding.warning("restore", found, advice)
+
+
+def check_sidecar(release: ReleaseObjects) -> Iterator[Finding]:
+    """Warn if routine work could stop the leader's Services: an upgrade without the post-renderer, or a drain."""
+    if release.statefulset is None or not release.is_sidecar or not release.pods:
+        return
+    # The Kustomize component lacks this setting, and does not remove the guard.
+    is_from_filter = any(agent_variable(pod, "RAFTQ_AUTH_SECRET_NAME") for pod in release.pods)
+    if release.owner and is_from_filter and guard.ANNOTATION not in release.statefulset.metadata.annotations:
+        found = (
+            f"the Helm release {release.owner} has no guard, so an upgrade without the post-renderer would remove the "
+            "agent and the leader's Services"
+        )
+        advice = f"add this pod label to your Helm values, and upgrade with the post-renderer ({_SIDECAR_GUIDE}):"
+        yield Finding.warning(CHECK, found, with_commands(advice, [guard.ENTRY]))
+    if release.budgets is not None:
+        labels = [pod.metadata.labels for pod in release.pods]
+        max_voters = agent_variable(release.pods[0], "RAFTQ_MAX_VOTERS")
+        if problem := find_budget_problem(release.budgets, labels, len(release.wanted_pods), max_voters):
+            yield Finding.warning("budget", f"{release.name} {problem}", BUDGET_REMEDY)
+
+
+def advise_sidecar(issue: Issue) -> str:
+    if issue.sidecar_advice:
+        return issue.sidecar_advice
+    if issue.values and all(each.startswith("resources.") for each in issue.values):
+        amounts = ",".join(each.removeprefix("resources.") for each in issue.values)
+        return (
+            f"run raftq sidecar with --resources {amounts}, which applies to the containers that it adds "
+            f"({_SIDECAR_GUIDE})"
+        )
+    if issue.check == WAITS:
+        return issue.advice
+    return (
+        f"{issue.advice}. These agents are sidecars, so your manifests and the options of raftq sidecar, such as "
+        f"--image and --resources, take the place of the raftq chart's values ({_SIDECAR_GUIDE})"
+    )

@@ -8,9 +8,8 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from raftq_k8s.cli.common.findings import Finding, Severity
+from raftq_k8s.cli.common.findings import Finding, Severity, shorten
 from raftq_k8s.cli.common.values_file import MERGE, value_lines
-from raftq_k8s.cli.common.wrapping import shorten
 
 WAITS = "ready"
 """Name of the `raftq doctor` check for symptoms: a pod is not ready, but the root cause may be elsewhere.

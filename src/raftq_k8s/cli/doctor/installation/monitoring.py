@@ -1,16 +1,20 @@
-"""Checks that a Prometheus of the Prometheus Operator selects raftq's PodMonitor and PrometheusRule.
+"""Checks that a Prometheus of the Prometheus Operator selects raftq's PodMonitor and PrometheusRule, and can use them.
 
 An object that no Prometheus selects is ignored without any error. A Prometheus has two selectors for each kind: one for
 the object's labels, and one for the labels of its namespace. An empty selector matches everything. An absent selector
 matches no object, and an absent namespace selector only the namespace of the Prometheus. This module does no I/O.
+
+The Prometheus Operator rejects the whole PodMonitor if one endpoint is invalid, and records an Event. That Event
+expires, and is not withdrawn after a repair. The usual causes are therefore checked directly, and an Event counts only
+if it is about the current version of the PodMonitor. The operator's rules are in pkg/prometheus/resource_selector.go.
 """
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
-from raftq_k8s.cli.doctor.installation.pod_monitor import MONITORING, PodMonitor, check_pod_monitor
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import ObjectMeta
 from raftq_k8s.kube.resources import Resource
@@ -20,6 +24,117 @@ _DEFAULT_INTERVAL: Final = "30s"
 _API: Final = "monitoring.coreos.com/v1"
 PROMETHEUSES: Final[Resource[dict[str, Any]]] = Resource(_API, "Prometheus", "prometheuses", dict)
 NAMESPACES: Final = Resource("v1", "Namespace", "namespaces", ObjectMeta, is_namespaced=False)
+MONITORING: Final = "monitoring"
+REJECTION_REASON: Final = "InvalidConfiguration"
+_RUNBOOK: Final = "docs/runbooks/RaftqMetricsAbsent.md"
+
+_TOKEN: Final = "authorization.credentials"
+_SECRET_FIELDS: Final = (_TOKEN, "tlsConfig.ca.secret", "tlsConfig.cert.secret", "tlsConfig.keySecret")
+_UNITS_MS: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+
+# All rejections have the same reason code, so only the operator's message shows the cause.
+_LONG_TIMEOUT: Final = "greater than scrapeInterval"
+_MISSING_SECRET: Final = re.compile(r'secrets? "([^"]+)" not found')
+_OTHER_OBJECT: Final = re.compile(r"secret|configmap|scrapeInterval|scrapeClass|only supported", re.IGNORECASE)
+"""Matches the causes that can be repaired in a Secret, a ConfigMap or the Prometheus object."""
+
+
+class PodMonitor(NamedTuple):
+    metadata: ObjectMeta
+    endpoints: Sequence[Mapping[str, Any]]
+    secrets: Mapping[str, Mapping[str, bool]]
+    """For each key of the endpoints' Secrets, whether its value contains a line break. The values are not kept.
+
+    A Secret that does not exist has no keys. A Secret that could not be read is left out.
+    """
+    rejections: Sequence[Mapping[str, Any]]
+    """The Events in the namespace that have the reason `REJECTION_REASON`."""
+
+
+def secret_keys(
+    endpoints: Sequence[Mapping[str, Any]], fields: Sequence[str] = _SECRET_FIELDS
+) -> list[tuple[str, str]]:
+    """Return the name of the Secret and the key for each distinct reference in the `fields` of `endpoints`."""
+    found = set()
+    for endpoint in endpoints:
+        for field in fields:
+            reference = endpoint
+            for part in field.split("."):
+                reference = reference.get(part) or {}
+            if reference.get("name"):
+                found.add((reference["name"], reference.get("key", "")))
+    return sorted(found)
+
+
+def check_pod_monitor(monitor: PodMonitor, intervals: Mapping[str, str]) -> list[Finding]:
+    """Return the problems of `monitor`. `intervals` has the scrape interval of each Prometheus known to select it."""
+    findings = [*_check_timeouts(monitor, intervals), *_check_secrets(monitor), *_check_events(monitor, intervals)]
+    return list(dict.fromkeys(findings))  # the endpoints of the agents and the proxies have the same settings
+
+
+def _check_timeouts(monitor: PodMonitor, intervals: Mapping[str, str]) -> Iterator[Finding]:
+    is_sidecar = SIDECAR_LABEL in monitor.metadata.labels
+    setting = "scrapeTimeout in the PodMonitor" if is_sidecar else "the Helm value monitoring.podMonitor.scrapeTimeout"
+    defaults = {f"the scrape interval of the Prometheus {name}": each for name, each in intervals.items()}
+    for endpoint in monitor.endpoints:
+        timeout = endpoint.get("scrapeTimeout") or ""
+        limits = {"its interval": endpoint["interval"]} if endpoint.get("interval") else defaults
+        for source, interval in limits.items():
+            if 0 < _milliseconds(interval) < _milliseconds(timeout):
+                cause = f"its scrapeTimeout ({timeout}) is longer than {source} ({interval})"
+                yield _rejected(monitor, cause, f"set {setting} to at most {interval}")
+
+
+def _check_secrets(monitor: PodMonitor) -> Iterator[Finding]:
+    tokens = secret_keys(monitor.endpoints, [_TOKEN])
+    for name, key in secret_keys(monitor.endpoints):
+        has_line_break = monitor.secrets.get(name)
+        if has_line_break is None:
+            found = f"the Secret {name} of the PodMonitor {monitor.metadata.name} could not be read, and is not checked"
+            yield Finding.skipped(MONITORING, found)
+        elif key not in has_line_break:
+            cause = f"the Secret {name} is missing or has no key {key}"
+            yield _rejected(monitor, cause, "create that Secret, or add the key to it")
+        elif has_line_break[key] and (name, key) in tokens:
+            yield Finding.warning(
+                MONITORING,
+                f"the metrics token in the Secret {name} contains a line break, so Prometheus cannot scrape the agents",
+                f"store a single token without a trailing newline in the key {key} (see {_RUNBOOK})",
+            )
+
+
+def _check_events(monitor: PodMonitor, intervals: Mapping[str, str]) -> Iterator[Finding]:
+    metadata = monitor.metadata
+    knows_intervals = bool(intervals) or all(each.get("interval") for each in monitor.endpoints)
+    for event in monitor.rejections:
+        subject = event["involvedObject"]
+        if (subject.get("uid"), subject.get("resourceVersion")) != (metadata.uid, metadata.resource_version):
+            continue
+        cause = event.get("message", "").split("invalid configuration: ", 1)[-1]
+        missing = _MISSING_SECRET.search(cause)
+        is_checked_directly = missing[1] in monitor.secrets if missing else _LONG_TIMEOUT in cause and knows_intervals
+        if is_checked_directly:
+            continue
+        if _OTHER_OBJECT.search(cause):
+            yield Finding.skipped(
+                MONITORING,
+                f"the Prometheus Operator rejected the PodMonitor {metadata.name} earlier, for a cause that may have "
+                f"been repaired since: {cause}",
+                "check that Prometheus lists the agents as targets",
+            )
+        else:
+            place = "the PodMonitor" if SIDECAR_LABEL in metadata.labels else "the Helm value monitoring.podMonitor"
+            yield _rejected(monitor, cause, f"correct that setting in {place}")
+
+
+def _rejected(monitor: PodMonitor, cause: str, advice: str) -> Finding:
+    found = f"the Prometheus Operator rejects the PodMonitor {monitor.metadata.name}: {cause}"
+    return Finding.warning(MONITORING, found, f"{advice} (see {_RUNBOOK})")
+
+
+def _milliseconds(duration: str) -> int:
+    """Convert a Prometheus duration of less than a week, such as `1m30s`. An empty string gives 0."""
+    return sum(int(number) * _UNITS_MS[unit] for number, unit in re.findall(r"(\d+)(ms|[smhd])", duration))
 
 
 class MonitoringKind(NamedTuple):

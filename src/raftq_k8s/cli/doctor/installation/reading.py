@@ -17,9 +17,17 @@ from raftq_k8s.cli.doctor.installation.backups import Backups, is_backup
 from raftq_k8s.cli.doctor.installation.deletions import ACCOUNTS, DeletedAccount, find_deleted_accounts
 from raftq_k8s.cli.doctor.installation.helm_record import HelmRecord, decode_record, unfinished_secrets
 from raftq_k8s.cli.doctor.installation.lost_agent import REVISIONS, LostAgent, find_empty_services, find_former_labels
-from raftq_k8s.cli.doctor.installation.monitoring import NAMESPACES, POD_MONITOR, PROMETHEUSES, RULE, Monitoring
+from raftq_k8s.cli.doctor.installation.monitoring import (
+    NAMESPACES,
+    POD_MONITOR,
+    PROMETHEUSES,
+    REJECTION_REASON,
+    RULE,
+    Monitoring,
+    PodMonitor,
+    secret_keys,
+)
 from raftq_k8s.cli.doctor.installation.network import Network
-from raftq_k8s.cli.doctor.installation.pod_monitor import REJECTION_REASON, PodMonitor, secret_keys
 from raftq_k8s.cli.doctor.installation.snapshot import Events, ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.kube import go_json

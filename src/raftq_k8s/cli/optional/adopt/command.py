@@ -16,7 +16,7 @@ from raftq_k8s.wrapper.election_client import DEFAULT_LEASE_S, LEASE_RANGE_S
 from raftq_k8s.wrapper.trial import DEFAULT_TRIAL_S, TRIAL_RANGE_S
 
 if TYPE_CHECKING:
-    from raftq_k8s.cli.optional.adopt.outage import OutageChoice
+    from raftq_k8s.cli.optional.adopt.update import OutageChoice
 
 commands = typer.Typer()
 
@@ -55,7 +55,7 @@ def _parse_config_map(text: str) -> ConfigMapKey | None:
 
 
 def _parse_outage(lease_s: float | None, on_outage: str) -> "OutageChoice":
-    from raftq_k8s.cli.optional.adopt.outage import OutageChoice  # slow to import
+    from raftq_k8s.cli.optional.adopt.update import OutageChoice  # slow to import
 
     if (mode := trim(on_outage).lower()) not in ("", "stop", "keep"):
         raise typer.BadParameter(f"{on_outage!r} is neither stop nor keep", param_hint="'--on-outage'")

@@ -16,9 +16,9 @@ from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
 from raftq_k8s.cli.optional.adopt.advice import plan_steps, plan_update_step
 from raftq_k8s.cli.optional.adopt.agents_ca import ConfigMapKey, choose_ca
 from raftq_k8s.cli.optional.adopt.checks.manifest import describe_pause
-from raftq_k8s.cli.optional.adopt.checks.nodes import has_room_for_port
 from raftq_k8s.cli.optional.adopt.checks.ports import find_leader_services
 from raftq_k8s.cli.optional.adopt.checks.proposal import ProposedAdoption
+from raftq_k8s.cli.optional.adopt.checks.room import has_room_for_port
 from raftq_k8s.cli.optional.adopt.field_managers import find_scaler, find_writer
 from raftq_k8s.cli.optional.adopt.follow import followed_by
 from raftq_k8s.cli.optional.adopt.injection import (
@@ -35,7 +35,6 @@ from raftq_k8s.cli.optional.adopt.injection import (
     remove_wrapper,
     wrapper_patch,
 )
-from raftq_k8s.cli.optional.adopt.outage import UNCHANGED, OutageChoice
 from raftq_k8s.cli.optional.adopt.patches import Manifest, merge
 from raftq_k8s.cli.optional.adopt.plan import (
     Adoption,
@@ -48,7 +47,7 @@ from raftq_k8s.cli.optional.adopt.plan import (
 )
 from raftq_k8s.cli.optional.adopt.preflight import run_checks
 from raftq_k8s.cli.optional.adopt.source import is_file_wrapped
-from raftq_k8s.cli.optional.adopt.update import Update, find_tls_loss, plan_update
+from raftq_k8s.cli.optional.adopt.update import UNCHANGED, OutageChoice, Update, find_tls_loss, plan_update
 from raftq_k8s.cli.optional.wrapper_options import find_wrapped, is_wrapper, words_of
 from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION
 from raftq_k8s.kube.resources import AUTOSCALERS

@@ -18,8 +18,7 @@ from raftq_k8s.cli.optional.adopt.injection import find_container
 from raftq_k8s.cli.optional.adopt.patches import Manifest
 from raftq_k8s.cli.optional.adopt.plan import CannotAdopt, CommandMissing
 from raftq_k8s.cli.optional.adopt.probes import escape
-from raftq_k8s.cli.optional.adopt.registry.client import RegistryClient, RegistryError
-from raftq_k8s.cli.optional.adopt.registry.image_config import ImageConfig, read_configs
+from raftq_k8s.cli.optional.adopt.registry.client import ImageConfig, RegistryClient, RegistryError, read_configs
 from raftq_k8s.cli.optional.adopt.registry.logins import find_logins
 from raftq_k8s.cli.optional.adopt.registry.reference import ImageReference, locate_image_id, parse_image
 from raftq_k8s.cli.optional.wrapper_options import stop_signal_name

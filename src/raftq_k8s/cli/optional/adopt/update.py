@@ -5,7 +5,7 @@ is changed only if its `--server` already names the selected Helm release. An up
 This module performs no I/O.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from raftq_k8s.cli.optional.adopt import agents_ca, readiness
@@ -19,8 +19,8 @@ from raftq_k8s.cli.optional.adopt.injection import (
     trial_option,
     with_recorded_probes,
 )
-from raftq_k8s.cli.optional.adopt.outage import UNCHANGED, OutageChoice, has_keep
 from raftq_k8s.cli.optional.adopt.patches import Manifest, combine, merge
+from raftq_k8s.cli.optional.adopt.plan import CannotAdopt
 from raftq_k8s.cli.optional.adopt.probes import PROBES, describe_probes, health_check, probes_option
 from raftq_k8s.cli.optional.wrapper_options import Option, find_wrapped, read_options, with_option, with_options
 from raftq_k8s.release import OLDEST_SUPPORTED
@@ -32,6 +32,52 @@ _STOP_FIRST: Final = (
     "Before you change --election or point --server at other agents, scale the Deployment to 0 and wait until its pods "
     "have terminated. Otherwise the program could run in an old pod and a new pod at the same time."
 )
+_KEEP_NOTE: Final = (
+    "With --on-outage keep, there is no automatic failover if the program's node is lost or reboots: the program stays "
+    "down until you intervene (see docs/optional/wrapper.md#keep-running-during-an-outage). The agents also need the "
+    "permission to watch the pods in this namespace, which the Helm value rbac.singletonNamespaces grants."
+)
+
+
+def has_keep(options: Sequence[Option]) -> bool:
+    """Return whether these options of `raftq run` include `--on-outage keep`."""
+    return dict(options).get("--on-outage", "").strip().lower() == "keep"
+
+
+class OutageChoice(NamedTuple):
+    """The values of `--lease` and `--on-outage`. `None` leaves the wrapper's option as it is.
+
+    The wrapper rejects `--lease` together with `--on-outage keep`, so the two options are always changed together.
+    """
+
+    lease_s: float | None = None
+    keeps: bool | None = None
+
+    @property
+    def is_given(self) -> bool:
+        return self != UNCHANGED
+
+    @property
+    def notes(self) -> tuple[str, ...]:
+        """What the user must know before confirming this choice."""
+        return (_KEEP_NOTE,) if self.keeps else ()
+
+    def apply_to(self, options: list[Option]) -> list[Option]:
+        """Return the options of `raftq run` after this choice. Raises `CannotAdopt` if they would conflict."""
+        if self.keeps:
+            return with_option([each for each in options if each.name != "--lease"], "--on-outage", "keep")
+        if self.keeps is False:
+            options = [each for each in options if each.name != "--on-outage"]
+        if self.lease_s is None:
+            return options
+        if has_keep(options):
+            raise CannotAdopt(
+                "the singleton uses --on-outage keep, whose lease never expires: to set --lease, add --on-outage stop"
+            )
+        return with_option(options, "--lease", f"{self.lease_s:g}")
+
+
+UNCHANGED: Final = OutageChoice()
 
 
 class Update(NamedTuple):

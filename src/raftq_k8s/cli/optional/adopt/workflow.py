@@ -13,17 +13,15 @@ from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext, selecte
 from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
 from raftq_k8s.cli.optional.adopt.advice import draw_advice
-from raftq_k8s.cli.optional.adopt.connection import AgentsConnection, connect
 from raftq_k8s.cli.optional.adopt.decision import Choices, decide, decide_again, decide_removal, decide_update
 from raftq_k8s.cli.optional.adopt.dry_run import check_advice, check_recreate, check_update
 from raftq_k8s.cli.optional.adopt.follow import find_followers
 from raftq_k8s.cli.optional.adopt.image_command import find_command
 from raftq_k8s.cli.optional.adopt.injection import AgentsInfo, InvalidRecord, election_of, read_record
 from raftq_k8s.cli.optional.adopt.patches import Manifest, merge
-from raftq_k8s.cli.optional.adopt.plan import Adoption, Advice, CannotAdopt, CommandMissing, WorkloadSnapshot
-from raftq_k8s.cli.optional.adopt.plan_table import draw_plan
+from raftq_k8s.cli.optional.adopt.plan import Adoption, Advice, CannotAdopt, CommandMissing, WorkloadSnapshot, draw_plan
 from raftq_k8s.cli.optional.adopt.recreate import ChangedMeanwhile, PodsRemain, RecreateRollout, StepFailed
-from raftq_k8s.cli.optional.adopt.snapshot import read_workload
+from raftq_k8s.cli.optional.adopt.snapshot import AgentsConnection, connect, read_workload
 from raftq_k8s.cli.optional.adopt.source import adopted_source, has_unwrapped_file, source_of
 from raftq_k8s.cli.optional.adopt.update import Update
 from raftq_k8s.cli.optional.adopt.verify import (

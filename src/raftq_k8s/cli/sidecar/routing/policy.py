@@ -7,9 +7,8 @@ from typing import Any, Final
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
 from raftq_k8s.cli.common.suggestions import kubectl_in
 from raftq_k8s.cli.sidecar.documents import Manifest
-from raftq_k8s.cli.sidecar.routing.existing import POLICY_API, restriction_of
 from raftq_k8s.cli.sidecar.routing.ports import HTTP_PORT, RAFT_PORT, Route
-from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload
+from raftq_k8s.cli.sidecar.workload import POLICY_API, Unsuitable, Workload, restriction_of
 from raftq_k8s.kube.rules.network_policies import HostPeer, Match, PolicyPort, has_port
 from raftq_k8s.transport.dialer import HostPort
 

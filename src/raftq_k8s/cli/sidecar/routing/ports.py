@@ -15,8 +15,15 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from raftq_k8s.cli.sidecar.documents import Manifest
-from raftq_k8s.cli.sidecar.routing.existing import is_headless, restriction_of, services_of, target_of
-from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, name_of
+from raftq_k8s.cli.sidecar.workload import (
+    Unsuitable,
+    Workload,
+    is_headless,
+    name_of,
+    restriction_of,
+    services_of,
+    target_of,
+)
 from raftq_k8s.controllers import object_names
 from raftq_k8s.kube.rules.network_policies import PolicyPort, has_port
 

@@ -4,9 +4,17 @@ from collections.abc import Iterator, Sequence
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
 from raftq_k8s.cli.sidecar.documents import Manifest
-from raftq_k8s.cli.sidecar.routing.existing import is_headless, selector_of, services_of, target_of
 from raftq_k8s.cli.sidecar.routing.ports import RAFT_PORT, Route, exclusive_ports, proxies_every_port
-from raftq_k8s.cli.sidecar.workload import Unsuitable, Workload, ensure, name_of
+from raftq_k8s.cli.sidecar.workload import (
+    Unsuitable,
+    Workload,
+    ensure,
+    is_headless,
+    name_of,
+    selector_of,
+    services_of,
+    target_of,
+)
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.pod_model import LEADER
 

@@ -8,8 +8,7 @@ import pytest
 
 from raftq_k8s.cli.optional.adopt.image_command import choose_command, find_command
 from raftq_k8s.cli.optional.adopt.plan import CannotAdopt
-from raftq_k8s.cli.optional.adopt.registry.client import RegistryError
-from raftq_k8s.cli.optional.adopt.registry.image_config import ImageConfig
+from raftq_k8s.cli.optional.adopt.registry.client import ImageConfig, RegistryError
 from raftq_k8s.kube.errors import error_for_status
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.kube.verbs import KubeApi

@@ -8,8 +8,13 @@ import pytest
 from aiohttp import web
 
 from raftq_k8s.cli.optional.adopt.registry import client
-from raftq_k8s.cli.optional.adopt.registry.client import RegistryClient, RegistryError, is_private
-from raftq_k8s.cli.optional.adopt.registry.image_config import ImageConfig, read_configs
+from raftq_k8s.cli.optional.adopt.registry.client import (
+    ImageConfig,
+    RegistryClient,
+    RegistryError,
+    is_private,
+    read_configs,
+)
 from raftq_k8s.cli.optional.adopt.registry.logins import Login, applies_to
 from raftq_k8s.cli.optional.adopt.registry.reference import parse_image
 from tests.support.agents.http_tls import HttpCertificate

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftq_k8s.cli.common.suggestions import selected
-from raftq_k8s.cli.optional.adopt.checks.nodes import has_room_for_port
 from raftq_k8s.cli.optional.adopt.checks.proposal import Concern, ProposedAdoption, refusal, warning
+from raftq_k8s.cli.optional.adopt.checks.room import has_room_for_port
 from raftq_k8s.cli.optional.adopt.follow import followed_by
 from raftq_k8s.cli.optional.adopt.patches import Manifest
 from raftq_k8s.cli.optional.adopt.probes import PROBES

@@ -1,19 +1,25 @@
-"""Fetches the state of the whole cluster from any one agent, for commands such as `raftq status`."""
+"""Asks the running agents for the state of the whole cluster, and for their settings."""
 
 import asyncio
 import contextlib
+from collections.abc import Collection, Mapping
+from http import HTTPStatus
+from typing import Any
 
 import msgspec
 
 from raftq_k8s.cli.common.client_options import CommandClient
 from raftq_k8s.client import Client, ClientError
 from raftq_k8s.client.http import HttpRequest, HttpResponse
-from raftq_k8s.client.models import decode
+from raftq_k8s.client.models import decode, decode_field
+from raftq_k8s.config.resolve import parse_priorities, split_member_name
 from raftq_k8s.status.verdict.facts import ClusterView
 
 _OTHER_SERVERS_TIMEOUT_S = 3.0
 _STATUS = HttpRequest("GET", "/v1/status")
 _EMPTY, _EXCLUDED, _WORKING = range(3)
+_DIAGNOSTICS = HttpRequest("GET", "/v1/diagnostics")
+_SETTINGS_TIMEOUT_S = 3.0
 
 
 class _Membership(msgspec.Struct, frozen=True):
@@ -60,3 +66,31 @@ def _rank(response: HttpResponse) -> int:
     except msgspec.MsgspecError:
         return _EMPTY
     return _EMPTY if status.cluster is None else _EXCLUDED if status.fenced else _WORKING
+
+
+async def fetch_settings(client: Client, server: str | None = None) -> dict[str, Any] | None:
+    """Return the settings that differ from their defaults, or `None` if `server` refuses the token.
+
+    `server` is a URL or a member's `HOST:PORT`. By default, any of the client's servers answers. After any other
+    failure, the result is empty.
+    """
+    try:
+        async with asyncio.timeout(_SETTINGS_TIMEOUT_S):
+            response = await (client.send(_DIAGNOSTICS) if server is None else client.send_once(_DIAGNOSTICS, server))
+        if response.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+            return None
+        return decode_field(response.body, "settings", dict[str, Any])
+    except (ClientError, TimeoutError):
+        return {}
+
+
+def describe_rival_preference(leader: str, members: Collection[str], settings: Mapping[str, Any]) -> str | None:
+    """Say why a setting may move the leadership from `leader` to another of `members`, or return `None`."""
+    priorities = parse_priorities(settings.get("leader_priority", ""))
+    ranks = {name: priorities.get(split_member_name(name)[1], 0) for name in (leader, *members)}
+    own = ranks.pop(leader)
+    if better := [name for name, rank in ranks.items() if rank > own]:
+        return f"leader_priority prefers {', '.join(better)}, so the leadership may move again after a minute"
+    if (zone := settings.get("leader_zone")) and own in ranks.values():
+        return f"if {leader} is not in the leader_zone {zone}, the leadership may move to that zone after a minute"
+    return None

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from raftq_k8s.cli.rebuild.replay import UNREADABLE, replay_folder
+from raftq_k8s.cli.rebuild.survey import UNREADABLE, replay_folder
 from raftq_k8s.raft.messages import Entry, EntryKind
 from raftq_k8s.raft.persistence import Write
 from raftq_k8s.storage.offline import inspect_volume
