@@ -25,7 +25,6 @@ from raftq_k8s.cli.recovery_checks import find_refusal
 from raftq_k8s.client import AgentStatus, Client, ClientError, MemberInfo
 
 _CHANGE_TIMEOUT_S = 15.0
-"""Timeout, in seconds, of a command that removes or promotes a member, or that transfers leadership."""
 _ADVICE_TIMEOUT_S = 3.0
 _RESTART_TIMEOUT_S = 60.0
 _POLL_INTERVAL_S = 0.2
@@ -281,7 +280,6 @@ def _reason(status: AgentStatus) -> str:
 
 
 def _describe_mismatch(status: AgentStatus) -> str:
-    """Explain that the agent does not report the cluster ID that the user has given."""
     if not status.member:  # see `remote/pod_proxy.py`
         return "either the agent has not started yet, or your account lacks permission for pods/portforward"
     reported = "no cluster ID" if status.cluster is None else f"the cluster ID {status.cluster}"
@@ -289,7 +287,6 @@ def _describe_mismatch(status: AgentStatus) -> str:
 
 
 def _facts(status: AgentStatus) -> tuple[str, str]:
-    """Return two lines that describe the agent's Raft state. They are shown in the prompt of `raftq recover`."""
     no_leader = f"no leader for {format_seconds(status.leaderless_ms / 1000)}"
     leader = no_leader if status.leader is None else f"leader {status.leader}"
     return (

@@ -91,7 +91,6 @@ def _json_fields(view: ClusterView) -> dict[str, object]:
 
 
 def _essentials(view: ClusterView) -> tuple[object, ...]:
-    """Return the fields that `raftq status --watch` compares (see `LiveView.essentials`)."""
     members = tuple(
         (each.name, each.role, each.waiting_for, each.pod_ready, each.application_healthy, each.disk_stalled_s is None)
         for each in view.members

@@ -73,8 +73,6 @@ class DemoReport(msgspec.Struct, frozen=True):
 
 
 class DemoState:
-    """The state of a running demo, such as the status of each agent and the results of the writes."""
-
     def __init__(self, cluster: LocalCluster, kills_planned: int) -> None:
         self.cluster = cluster
         self.kills_planned = kills_planned

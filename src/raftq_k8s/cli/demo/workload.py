@@ -34,7 +34,6 @@ class Ledger:
         self._keys = keys
         self._values = count(1)
         self.sent: dict[str, int] = {}
-        """The value sent for each key."""
         self.acknowledged: dict[str, int] = {}
         """The revision of each acknowledged put, by key."""
         self.unknown = 0

@@ -87,7 +87,6 @@ class ServiceEndpoints(NamedTuple):
 
     @property
     def unresolved_ports(self) -> list[int | str]:
-        """The Service's target ports that were not resolved to a port of the pod."""
         if self.is_unpublished:
             return []
         return [target for name, target in self.ports.items() if name not in self.published_ports]
@@ -258,7 +257,6 @@ def check_endpoints(
 
 
 def _describe_direct_ports(service: ServiceEndpoints, place: KubeContext) -> Finding:
-    """Return the finding for a direct route whose EndpointSlices have other port names than its Service."""
     commands = [
         place.kubectl(f"describe service {service.name}"),
         place.kubectl(f"describe endpointslices --selector {SERVICE_LABEL}={service.name}"),

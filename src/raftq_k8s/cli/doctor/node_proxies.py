@@ -42,8 +42,6 @@ _DESCRIBE_POD: Final = ANY_CLUSTER.kubectl("describe pod POD")
 
 
 class NodeProxies(NamedTuple):
-    """What could be read about the node proxies of one Helm release."""
-
     pods: Sequence[_Object]
     member_nodes: Set[str] = frozenset()
     nodes: Sequence[_Object] | None = None

@@ -30,7 +30,6 @@ class RemoteReader:
         """The Services that `diagnose` has listed, so that the later checks need not list them again."""
 
     def diagnose(self) -> Diagnosis:
-        """Find out from the Kubernetes objects why the agent pods are not ready."""
         try:
             seen = self.remote.run(ReleaseReader(self._api, self._release).read())
         except KubeError as error:
@@ -39,7 +38,6 @@ class RemoteReader:
         return diagnose(seen, selected(), self._release)
 
     async def read_monitoring(self) -> Monitoring:
-        """Read the installation's PodMonitors and PrometheusRules, and what they depend on."""
         return await self.remote.wait_for(read_monitoring(self._api, self._release))
 
     async def read_backups(self) -> Backups:

@@ -155,7 +155,6 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: KubeContex
 def _advise_handover(
     cluster: ClusterView, blocked: str | None, known: Sequence[PodFinding], place: KubeContext
 ) -> Iterator[str]:
-    """Yield advice on how to move the traffic from an unhealthy leader to another pod."""
     unready = {pod for each in known for pod in each.pods}
     for each in cluster.members:
         if each.role == "follower" and not each.is_unhealthy and each.name not in unready:
@@ -168,7 +167,6 @@ def _advise_handover(
 
 
 def _inspect(pod: str, known: Sequence[PodFinding], place: KubeContext) -> Iterator[str]:
-    """Yield the kubectl commands that the user can run to see why a pod is not ready."""
     yield place.kubectl(f"describe pod {pod}")
     container = next((each.unready_container for each in known if pod in each.pods and each.unready_container), None)
     if container is not None:

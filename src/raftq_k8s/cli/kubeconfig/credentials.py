@@ -39,8 +39,6 @@ class RequestIdentity(NamedTuple):
 
 
 class _Issued(msgspec.Struct, frozen=True, rename="camel"):
-    """The credentials that a credential plugin returned."""
-
     token: str = ""
     client_certificate_data: str = ""
     client_key_data: str = ""

@@ -69,7 +69,6 @@ def draw(found: LeaseList) -> RenderableType:
 
 
 def _describe(each: LeaseStatus) -> str | None:
-    """Return the note about a Lease that `raftq leases` prints below its table, or `None` if there is no note."""
     if each.problem is None and each.last is not None and each.last.result == "ran-out":
         return f"expired instead of being released, because {each.last.why}"
     return each.problem or each.advice

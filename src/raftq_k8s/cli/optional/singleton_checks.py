@@ -71,7 +71,6 @@ async def check_singletons(
 
 
 def check_trials(elections: Sequence[ElectionStatus], place: KubeContext) -> Iterator[Finding]:
-    """Report the singletons whose newest revision has failed its trial."""
     for each in elections:
         if not each.trials or each.trials[-1].outcome != "failed":
             continue

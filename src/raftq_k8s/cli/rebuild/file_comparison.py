@@ -29,8 +29,6 @@ class KeyGroup(msgspec.Struct, frozen=True):
 
 
 class KeyDifference(msgspec.Struct, frozen=True):
-    """How a document differs from another one."""
-
     added: KeyGroup
     missing: KeyGroup
     changed: KeyGroup

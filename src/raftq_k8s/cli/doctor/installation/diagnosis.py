@@ -69,7 +69,6 @@ class Diagnosis(NamedTuple):
     findings: tuple[Finding, ...]
     """The problems that were found. Empty if all pods are ready, and nothing is wrong with the objects around them."""
     has_agents: bool
-    """Whether at least one agent container is running."""
     pod_findings: tuple[PodFinding, ...] = ()
     """The findings that explain why pods are not ready. Each lists the affected objects, and is also in `findings`."""
     is_down: bool = False

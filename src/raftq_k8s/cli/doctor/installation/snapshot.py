@@ -27,7 +27,6 @@ class Events:
         self._events = sorted(events, key=lambda event: event.last_seen_at, reverse=True)
 
     def of(self, subject: ObjectMeta) -> list[Event]:
-        """Return the Events about the object `subject`, matched by its UID, newest first."""
         return [event for event in self._events if event.involved_object.uid == subject.uid]
 
 

@@ -40,8 +40,6 @@ Helm accepts only one post-renderer, so all singletons of a Helm release share t
 
 
 class _Target(NamedTuple):
-    """An object that a step changes."""
-
     kind: str
     name: str
 

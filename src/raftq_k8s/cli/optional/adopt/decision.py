@@ -58,7 +58,6 @@ _REMOVAL_STEPS: Final = (
     "and set replicas: 1 and strategy: {type: Recreate}. If a leader Service routes to the program, remove "
     f"its annotation {FOLLOW_ANNOTATION}"
 )
-"""The steps with which the user removes the wrapper when `raftq adopt --remove` cannot."""
 
 
 class Choices(NamedTuple):
@@ -204,7 +203,6 @@ def decide_removal(found: WorkloadSnapshot) -> Removal:
 
 
 def _describe_removal(found: WorkloadSnapshot) -> Iterator[str]:
-    """Yield notes for the user on the side effects of undoing a Deployment's adoption."""
     for each in found.own_autoscalers:
         if (most := each["spec"]["maxReplicas"]) > 1:
             yield (
@@ -225,7 +223,6 @@ def _describe_removal(found: WorkloadSnapshot) -> Iterator[str]:
 
 
 def _follow_steps(proposal: ProposedAdoption, leaders: Sequence[Manifest]) -> Iterator[Step]:
-    """Yield a step for each of these leader Services that does not follow the singleton's election yet."""
     election = f"election/{proposal.name}"
     for each in leaders:
         if followed_by(each) != election:

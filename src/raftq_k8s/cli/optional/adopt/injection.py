@@ -61,7 +61,6 @@ class AgentsInfo(msgspec.Struct, frozen=True):
     """What the pods of an adopted Deployment need to know about the agents, such as their URL and their image."""
 
     server: str
-    """URL at which the wrapper reaches the agents."""
     image: str
     pull_policy: str | None = None
     ca: agents_ca.Ca = None

@@ -47,7 +47,6 @@ from raftq_k8s.kube.resources import DEPLOYMENTS, EVENTS, PODS, REPLICA_SETS, SE
 
 POLL_S: Final = 0.5
 _API_POLLS: Final = 60
-"""Number of attempts to reach the Kubernetes API before giving up."""
 _GRACE_S: Final = 60
 """Seconds to wait for a pod to terminate, in addition to its own termination grace period."""
 _OBSERVE_POLLS: Final = 120
@@ -88,7 +87,6 @@ class RecreateRollout:
         self.is_finished = False
         """Whether the adoption has been recorded as complete."""
         self.deleted: set[str] = set()
-        """Names of the ReplicaSets that this object has deleted."""
         self.api = api
         self.report = report
         self._sleep = sleep
@@ -391,7 +389,6 @@ def _owners(replica_set: Manifest) -> list[str]:
 
 
 def _is_transient(error: KubeError) -> bool:
-    """Return whether an error is transient, so that the same request may succeed later."""
     status = error.status or 0
     return not error.is_refusal or status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS
 

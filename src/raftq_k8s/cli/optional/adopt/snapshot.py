@@ -64,8 +64,6 @@ _Model = TypeVar("_Model")
 
 
 class Release(NamedTuple):
-    """A Helm release of raftq, with the URL and the image of its agents."""
-
     namespace: str
     name: str
     agents: AgentsInfo

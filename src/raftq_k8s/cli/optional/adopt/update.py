@@ -260,7 +260,6 @@ def _describe_strategy(spec: Manifest) -> Iterator[str]:
 
 
 def _plan_tls(template: Manifest, container: Manifest, agents: AgentsInfo, options: list[Option]) -> _Change:
-    """Plan to make the wrapper use TLS and the agents' current CA, if the agents serve TLS."""
     if (obstacle := find_tls_loss(container, agents) or _find_ca_obstacle(template, container, agents)) is not None:
         return _Change(options, {}, (obstacle,))
     if not agents.has_tls:

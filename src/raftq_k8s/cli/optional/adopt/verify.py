@@ -38,7 +38,6 @@ ListElections: TypeAlias = Callable[[], Awaitable[ElectionList]]
 _STARTS: Final = "starts"
 """Value of `Record.change` while `raftq adopt` waits for the program to start. It marks the adoption as unfinished."""
 _REMINDER_POLLS: Final = 30
-"""Number of polls after which a progress message is repeated."""
 
 
 class AdoptionUndone(Exception):

@@ -11,8 +11,6 @@ from raftq_k8s.cli.optional.adopt.plan import WorkloadSnapshot
 
 
 class Concern(NamedTuple):
-    """One result of a check."""
-
     effect: Literal["refusal", "warning", "no surge"]
     """`no surge` is a warning that also makes rollouts do without a third pod."""
     text: str

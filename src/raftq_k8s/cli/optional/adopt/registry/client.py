@@ -44,7 +44,6 @@ _MANIFEST_TYPES: Final = (
 )
 _PARAMETER: Final = re.compile(r'(\w+)\s*=\s*(?:"([^"]*)"|([^\s,]*))')
 _MAX_MANIFESTS: Final = 20
-"""Number of manifests and indexes that are read for one image at most."""
 
 _Document = TypeVar("_Document")
 
@@ -271,8 +270,6 @@ def _explain(server: str, error: Exception) -> RegistryError:
 
 
 class ImageConfig(msgspec.Struct, frozen=True, rename="pascal"):
-    """An image's ENTRYPOINT, CMD and STOPSIGNAL."""
-
     entrypoint: tuple[str, ...] = ()
     cmd: tuple[str, ...] = ()
     stop_signal: str = ""
