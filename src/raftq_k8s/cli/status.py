@@ -240,7 +240,7 @@ def _member_table(view: ClusterView) -> RenderableType:
         return _SYMBOLS.get(member.role, ("", "yellow" if member.is_unhealthy else ""))[1]
 
     columns = {heading: cell for heading, cell in _COLUMNS.items() if heading not in _OPTIONAL or is_known(heading)}
-    return FittedTable(columns, view.members, style, _MIN_COLUMNS)
+    return FittedTable(columns, view.members, style)
 
 
 def _log(member: MemberView) -> str:
@@ -270,4 +270,3 @@ A narrow terminal drops the last ones.
 """
 _OPTIONAL = {"ready", "application", "label", "node"}
 """Columns that are left out if no member has a value, for example outside of Kubernetes."""
-_MIN_COLUMNS = 2

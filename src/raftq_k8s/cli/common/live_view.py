@@ -5,8 +5,6 @@ result is printed as one line.
 """
 
 import asyncio
-import os
-import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Generic, NamedTuple, TypeVar
@@ -16,7 +14,7 @@ from rich.console import Group, RenderableType
 from rich.live import Live
 from rich.text import Text
 
-from raftq_k8s.cli.common.output import format_seconds, plain_console, show
+from raftq_k8s.cli.common.output import can_redraw, format_seconds, plain_console, show
 from raftq_k8s.client import ClientError, RequestRejected
 
 _REFRESH_INTERVAL_S = 1.0
@@ -37,8 +35,7 @@ class LiveView(NamedTuple, Generic[_View]):
 
         Errors are shown and retried. However, `RequestRejected` is raised if no request has succeeded yet.
         """
-        on_terminal = sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
-        await (self._print_lines if as_json else self._redraw if on_terminal else self._print_changes)()
+        await (self._print_lines if as_json else self._redraw if can_redraw() else self._print_changes)()
 
     async def _refreshed(self) -> AsyncIterator[_View | ClientError]:
         has_seen_any = False

@@ -53,6 +53,8 @@ _PIPE_WIDTH = 240
 """Width, in characters, of tables and other formatted output that is piped or redirected."""
 
 _UNLIMITED_WIDTH = 10_000
+_MIN_COLUMNS = 2
+"""Number of columns that a `FittedTable` never drops. If they do not fit, their contents are wrapped."""
 
 _SECONDS = (("d", 86_400, "h", 3_600), ("h", 3_600, "min", 60), ("min", 60, "s", 1))
 
@@ -170,6 +172,10 @@ def show(picture: RenderableType) -> None:
         print(as_text(picture), flush=True)
 
 
+def can_redraw() -> bool:
+    return sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
+
+
 def as_text(picture: RenderableType) -> str:
     """Convert a rich renderable to plain text without colours, up to 240 columns wide."""
     console = plain_console(width=_PIPE_WIDTH, color_system=None)
@@ -189,14 +195,12 @@ class FittedTable(Generic[_Row]):
     """Maps each heading to a function that formats the cell for one row."""
     rows: Sequence[_Row]
     style: Callable[[_Row], str]
-    min_columns: int
-    """Number of columns that are never dropped. If they do not fit, their contents are wrapped."""
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         headings = list(self.columns)
         unlimited = options.update(width=_UNLIMITED_WIDTH)
         while console.measure(self._table(headings), options=unlimited).maximum > options.max_width:
-            if len(headings) <= self.min_columns:
+            if len(headings) <= _MIN_COLUMNS:
                 yield self._table(headings, overflow="fold")
                 return
             headings.pop()

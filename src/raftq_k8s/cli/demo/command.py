@@ -1,7 +1,6 @@
 """`raftq demo`: reads the options, runs one of the two demos, and cleans up after it."""
 
 import asyncio
-import os
 import signal
 import sys
 import tempfile
@@ -16,7 +15,7 @@ from rich.console import Console, RenderableType
 from rich.live import Live
 
 from raftq_k8s.cli.common.client_options import AsJson
-from raftq_k8s.cli.common.output import Exit, Panel, broken_pipe_exit_code, fail, show
+from raftq_k8s.cli.common.output import Exit, Panel, broken_pipe_exit_code, can_redraw, fail, show
 from raftq_k8s.cli.demo.failover import INTRODUCTION, DemoReport, DemoState, draw, fail_over_endlessly, play
 from raftq_k8s.cli.demo.local_cluster import ClusterFailed, LocalCluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
@@ -94,7 +93,7 @@ def demo(
     """
     if kills is None:
         kills = 1 if routing else 5
-    output = "page" if ui else "json" if json else "live" if _on_terminal() else "lines"
+    output = "page" if ui else "json" if json else "live" if can_redraw() else "lines"
     try:
         report = asyncio.run((_run_routing if routing else _run)(kills, nodes, output))
         if output == "json":
@@ -136,7 +135,7 @@ async def _run_routing(kills: int, nodes: int, output: str) -> DemoReport:
     from raftq_k8s.cli.demo.routing import RoutingDemo, draw_routing, introduction, print_progress
 
     cancel = _cancel_on_signals()
-    if output == "page" and not _on_terminal():
+    if output == "page" and not can_redraw():
         nonblocking_output.install_stdout(on_closed=cancel)  # a full pipe must not freeze the Service
     if output != "json":
         show(introduction(nodes))
@@ -146,17 +145,13 @@ async def _run_routing(kills: int, nodes: int, output: str) -> DemoReport:
         async with local_service(cluster) as service, cluster:
             routing = RoutingDemo(cluster, service, kills, _READING_PAUSE_S if output in ("live", "page") else 0.3)
             with ExitStack() as view:
-                if output != "json" and _on_terminal():
+                if output != "json" and can_redraw():
                     view.enter_context(_live_view(lambda height: draw_routing(routing, height), soft_wrap=True))
                 elif output != "json":
                     print_progress(routing)
                 if output == "page":
                     await routing.play_endlessly()
                 return await routing.play()
-
-
-def _on_terminal() -> bool:
-    return sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
 
 
 def _cancel_on_signals() -> Callable[[], None]:

@@ -201,8 +201,7 @@ def draw(found: ElectionList) -> RenderableType:
     if not found.elections:
         advice = "start one with raftq run --election NAME -- COMMAND, or with Client.lead in Python"
         return Padding(Text(f"no singletons found; {advice}"), (1, 1))
-    style: Callable[[ElectionStatus], str] = lambda each: "" if each.runs else "red"  # noqa: E731
-    parts: list[RenderableType] = [FittedTable(_COLUMNS, found.elections, style, _MIN_COLUMNS)]
+    parts: list[RenderableType] = [FittedTable(_COLUMNS, found.elections, lambda each: "" if each.runs else "red")]
     problems = {each.full_name: each.problem for each in found.elections if each.problem is not None}
     if problems:
         parts += [Text(), problem_paragraphs(problems)]
@@ -244,4 +243,3 @@ _COLUMNS: dict[str, Callable[[ElectionStatus], str | Text]] = {
     "standbys": _describe_standbys,
     "fencing token": lambda each: str(each.token or "-"),
 }
-_MIN_COLUMNS = 2

@@ -60,9 +60,7 @@ def _essentials(found: LeaseList) -> object:
 
 def draw(found: LeaseList) -> RenderableType:
     """Draw the table of Leases. Yellow marks a Lease that the agents cannot release."""
-    parts: list[RenderableType] = [
-        FittedTable(_COLUMNS, found.leases, lambda each: "yellow" if each.problem else "", _MIN_COLUMNS)
-    ]
+    parts: list[RenderableType] = [FittedTable(_COLUMNS, found.leases, lambda each: "yellow" if each.problem else "")]
     if told := {each.full_name: text for each in found.leases if (text := _describe(each)) is not None}:
         parts += [Text(), problem_paragraphs(told)]
     return Padding(Group(*parts), (1, 1), expand=False)
@@ -88,4 +86,3 @@ _COLUMNS: dict[str, Callable[[LeaseStatus], str | Text]] = {
     "released": lambda each: str(each.released),
     "expired": lambda each: str(each.ran_out),
 }
-_MIN_COLUMNS = 2

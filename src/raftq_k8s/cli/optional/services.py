@@ -235,7 +235,7 @@ def _essentials(found: ServiceList) -> object:
 def draw(found: ServiceList) -> RenderableType:
     parts: list[RenderableType] = []
     if found.services:
-        parts.append(FittedTable(_COLUMNS, found.services, lambda each: "" if each.works else "red", _MIN_COLUMNS))
+        parts.append(FittedTable(_COLUMNS, found.services, lambda each: "" if each.works else "red"))
     elif not found.problems:
         watched = "the namespaces that the agents watch (chart value leaderServices.namespaces)"
         advice = "create a Service there with the label raftq.io/leader-of"
@@ -280,4 +280,3 @@ _COLUMNS: dict[str, Callable[[ServiceStatus], str | Text]] = {
     "node": lambda each: each.node or "-",
     "reason": lambda each: f"follows {each.follows}" if each.follows else describe(each.reason or "-"),
 }
-_MIN_COLUMNS = 2
