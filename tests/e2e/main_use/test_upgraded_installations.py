@@ -147,7 +147,8 @@ def trial(access: Access, image: Image, figures: list[str], request: pytest.Fixt
 def test_unchanged_broker_survives(trial: Trial, extra_image: Image, tmp_path: Path) -> None:
     readme = (trial.old_source / "README.md").read_text()
     values = yaml.safe_load(readme.partition("# values.yaml, for Mosquitto")[2].partition("```")[0])
-    security = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}  # the namespace is restricted
+    [example] = yaml.safe_load((MOSQUITTO / "values.yaml").read_text())["extraContainers"]
+    security = example["securityContext"]  # unlike the README's namespace, this one is restricted
     values["extraContainers"][0] |= {"image": extra_image.name, "securityContext": security}
     (tmp_path / "values.yaml").write_text(json.dumps(values))
     trial.install("--values", str(tmp_path / "values.yaml"))
@@ -167,7 +168,7 @@ async def test_ticket_seller_survives(trial: Trial) -> None:
         buyer = {"a buyer": lambda: [sale.answered_at for sale in sales]}
         await asyncio.to_thread(eventually, lambda: sales, "the first sale")
         await asyncio.to_thread(trial.run_with_helm, buyer, *example_values(example, trial.image))
-    document = release.read(release.services[NAME], "/v1/data", timeouts.CONDITION_S)
+    document = release.access.ask(release.services[NAME], "GET", "/v1/data", timeout_s=timeouts.CONDITION_S).json()
     assert audit(sales, document) == Audit(lost=0, sold_twice=0)
 
 
