@@ -190,7 +190,9 @@ def children():
 
 async def main():
     reaper = asyncio.create_task(reap_orphans())
-    hook = await asyncio.create_subprocess_exec("sh", "-c", "sleep 0.1 & exit 3")
+    # The kernel cuts a process's name after 15 bytes, even inside a character.
+    script = "(printf ääääääää > /proc/self/comm; sleep 0.1; true) & exit 3"
+    hook = await asyncio.create_subprocess_exec("sh", "-c", script)
     assert await hook.wait() == 3
     async with asyncio.timeout(30):
         while children():
