@@ -35,7 +35,7 @@ from raftq_k8s.wrapper.probes import Probes, parse_probes, probes_of_health_chec
 from raftq_k8s.wrapper.program_health import HealthWatch
 from raftq_k8s.wrapper.request_schedule import REPORT_MS, RETRY_MS, RequestSchedule
 from raftq_k8s.wrapper.termination_log import TerminationLog
-from raftq_k8s.wrapper.watchdog_link import WatchdogLink, WatchdogReport
+from raftq_k8s.wrapper.watchdog import WatchdogLink, WatchdogReport
 
 _KEEPS_REPORT_MS = 600_000.0
 """Milliseconds for which `raftq run --on-outage keep` retries reporting the program's exit before it gives up.

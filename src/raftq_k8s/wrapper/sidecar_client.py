@@ -40,7 +40,7 @@ from raftq_k8s.wrapper.agent_connection import AgentConnection, load_tls
 from raftq_k8s.wrapper.container import PROGRAM_HEADER, container_of_watchdog
 from raftq_k8s.wrapper.http_messages import MalformedResponse, Response
 from raftq_k8s.wrapper.image_variables import variables_for_command
-from raftq_k8s.wrapper.watchdog_link import WatchdogLink
+from raftq_k8s.wrapper.watchdog import WatchdogLink
 
 _POLL_INTERVAL_S = 0.25
 _RETRY_INTERVAL_S = 0.05

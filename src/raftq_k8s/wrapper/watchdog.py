@@ -50,6 +50,8 @@ from typing import Any
 if __name__ == "__main__":  # when run as a script, the interpreter has only the standard library on its path
     sys.path.append(str(Path(__file__).parents[2]))
 
+from typing import TypedDict
+
 from raftq_k8s.util.boottime import boottime
 from raftq_k8s.util.processes import adopt_orphans, die_with_parent
 from raftq_k8s.wrapper.process_tree import ExecFailed, ProcessTree
@@ -82,6 +84,31 @@ def drop_controller_environment() -> None:
             os.environ.pop(name, None)
         else:
             os.environ[name] = value
+
+
+class WatchdogReport(TypedDict, total=False):
+    start: int
+    stop: int
+    running: bool
+    exit: int
+    asked: bool
+    error: str
+    signalled: bool
+
+
+class WatchdogLink:
+    """The controller's end of the socket to the watchdog. Its methods may raise `OSError`."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self.socket = connection
+
+    def send(self, order: Mapping[str, object]) -> None:
+        self.socket.send(json.dumps(order).encode())
+
+    def receive(self) -> WatchdogReport | None:
+        """Return the next report, or `None` if the watchdog has exited, and the program with it."""
+        packet = self.socket.recv(PACKET_BYTES)
+        return json.loads(packet) if packet else None
 
 
 class Watchdog:

@@ -10,9 +10,8 @@ from raftq_k8s import Raftq, RaftqOptions
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpLimits
-from raftq_k8s.features.singletons.coordinator import USUAL_LEASE
+from raftq_k8s.features.singletons.coordinator import USUAL_LEASE, NamespaceLimits
 from raftq_k8s.features.singletons.election_controller import Elections
-from raftq_k8s.features.singletons.limits import NamespaceLimits
 from raftq_k8s.features.singletons.tokens.pod_tokens import InvalidPodToken, PodIdentity
 from raftq_k8s.raft.bootstrap import BootstrapRule
 from raftq_k8s.storage.volume import MemoryVolume

@@ -32,7 +32,7 @@ from raftq_k8s.features.leader_services import route
 from raftq_k8s.features.leader_services.candidates import CandidatePod
 from raftq_k8s.features.leader_services.decision import Reason
 from raftq_k8s.features.singletons import coordinator
-from raftq_k8s.features.singletons import election_calls as calls
+from raftq_k8s.features.singletons import election_relay as calls
 from raftq_k8s.features.singletons import election_relay as relay
 from raftq_k8s.kube.objects import (
     SERVICE_LABEL,

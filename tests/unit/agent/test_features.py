@@ -9,7 +9,7 @@ from raftq_k8s.agent.agent import Agent
 from raftq_k8s.agent.features import METRICS, OPERATIONS
 from raftq_k8s.features.leader_services.registry import LeaderServices
 from raftq_k8s.features.singletons.election_controller import Elections
-from raftq_k8s.features.singletons.start_events import StartEvents
+from raftq_k8s.features.singletons.feature import StartEvents
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from tests.support.kube.operators import resolved_settings
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftq_k8s.features.application.health_check import ApplicationHealthCheck
+from raftq_k8s.features.application.health_watch import ApplicationHealthCheck
 from raftq_k8s.features.application.hooks import HookFailed, RoleNotice
 from raftq_k8s.features.application.webhook import Webhook
 from raftq_k8s.features.leader_services import followed_pod

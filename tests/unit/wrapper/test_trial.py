@@ -11,11 +11,9 @@ import pytest
 from raftq_k8s.cli.demo.local_cluster import free_ports
 from raftq_k8s.wrapper.election_client import CandidateState
 from raftq_k8s.wrapper.health_record import Health, HealthRecord
-from raftq_k8s.wrapper.pod_readiness import PodReadiness
+from raftq_k8s.wrapper.pod_readiness import PodReadiness, ReadinessServer, TrialFile
 from raftq_k8s.wrapper.probes import Failure, parse_probes
-from raftq_k8s.wrapper.readiness_server import ReadinessServer
 from raftq_k8s.wrapper.trial import Readiness, TrialState
-from raftq_k8s.wrapper.trial_file import TrialFile
 
 STARTING, WAITING, READY, UNREADY = Health.STARTING, Health.WAITING, Health.READY, Health.UNREADY
 RECORDS = [{"revision": "jobs-1", "token": 7, "outcome": "passed"}]

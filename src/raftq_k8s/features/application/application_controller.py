@@ -19,8 +19,15 @@ import msgspec
 from raftq_k8s.features.application import application_lease as rules
 from raftq_k8s.features.application import hooks
 from raftq_k8s.features.application.application_lease import ApplicationLease
-from raftq_k8s.features.application.hook_runner import HookCall, HookRunner
-from raftq_k8s.features.application.hooks import ApplicationState, Hook, HookFailed, HttpHook, RoleNotice
+from raftq_k8s.features.application.hooks import (
+    ApplicationState,
+    Hook,
+    HookCall,
+    HookFailed,
+    HookRunner,
+    HttpHook,
+    RoleNotice,
+)
 from raftq_k8s.features.application.program_record import ProgramRecord
 from raftq_k8s.features.application.program_requests import ProgramRequests
 from raftq_k8s.features.lease import FIRST_TERM, LONGEST_LEASE, LeaseDeadlines, view_raft

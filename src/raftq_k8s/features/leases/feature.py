@@ -1,14 +1,22 @@
-"""Adds Lease release to an agent."""
+"""Adds Lease release to an agent, with its metrics and the route `GET /v1/leases`.
+
+Only the Raft leader releases Leases, so its list is the most accurate.
+"""
 
 from functools import partial
 
+from aiohttp import web
+
+from raftq_k8s.api import spec
+from raftq_k8s.api.auth import Access
+from raftq_k8s.api.http import json_response, route
 from raftq_k8s.api.metric_definitions import MetricInfo, Readings
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.controllers.operator import ControllerInfo
 from raftq_k8s.features.context import Feature, FeatureContext
-from raftq_k8s.features.leases.api import LeaseApi
-from raftq_k8s.features.leases.registry import ReleasedLeases
+from raftq_k8s.features.leases.lease_controller import ReleasedLeases
 from raftq_k8s.node.status import NodeStatus
+from raftq_k8s.status.leases import LeaseList
 
 
 def setup(context: FeatureContext) -> None:
@@ -21,6 +29,16 @@ def setup(context: FeatureContext) -> None:
 def serve(http: HttpApi, leases: ReleasedLeases) -> None:
     http.add(LeaseApi(leases))
     http.metrics.add(_METRICS, partial(_read_metrics, leases))
+
+
+class LeaseApi:
+    def __init__(self, leases: ReleasedLeases) -> None:
+        self._leases = leases
+
+    @route("GET /v1/leases", Access.READ, spec.response(LeaseList))
+    async def get_leases(self, request: web.BaseRequest) -> web.StreamResponse:
+        """List the Kubernetes Leases that the agents release when their holder crashes."""
+        return json_response(self._leases.list())
 
 
 def _read_metrics(leases: ReleasedLeases, status: NodeStatus) -> Readings:

@@ -1,4 +1,4 @@
-"""Releases one Kubernetes Lease when its holder has exited.
+"""Releases Kubernetes Leases when their holders have exited. Each Lease has its own controller.
 
 The controller reads the Lease and the holder's pod, and uses `proof.py` to decide whether they prove that the holder
 has exited. If so, it clears the holder with a single write, which fails if the Lease has changed in the meantime. All
@@ -14,7 +14,7 @@ from typing import Final, Literal
 from raftq_k8s.config.released_leases import ReleasedLease
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.leases.expiry import HolderHistory
-from raftq_k8s.features.leases.proof import OBSTACLES, Holder, Proof, advise, holder_pod, prove_end
+from raftq_k8s.features.leases.proof import OBSTACLES, REASONS, Holder, Proof, advise, holder_pod, prove_end
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound, KubeUnreachable
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.object_watch import ObjectWatch
@@ -23,7 +23,7 @@ from raftq_k8s.kube.resources import LEASES, PODS
 from raftq_k8s.kube.rules.termination import Unproven, UnprovenReason
 from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.node.serving_role import Leading, serving_role
-from raftq_k8s.status.leases import HolderEnd, LeaseStatus
+from raftq_k8s.status.leases import HolderEnd, LeaseList, LeaseStatus
 from raftq_k8s.util.control_loop import loop_time
 from raftq_k8s.util.timestamp import rfc3339
 
@@ -37,6 +37,12 @@ _FREE: Final = {"holderIdentity": "", "leaseDurationSeconds": 1}
 
 A `null` holder would lock some clients out permanently, and some clients check only the duration. The timestamps are
 kept, because several clients fail without them.
+"""
+_WORKERS: Final = 4
+"""Maximum number of Leases that are reconciled at the same time.
+
+All Leases are due at once when the agent starts or becomes the Raft leader. Without a limit, each would then open a TLS
+connection of its own, just when the new leader needs the CPU and the Kubernetes API for its label.
 """
 
 log = logging.getLogger(__name__)
@@ -236,3 +242,49 @@ class LeaseController(Reconciler):
             problem=self._problem if is_held or self._lease is None else None,
             advice=self._advice if is_held else None,
         )
+
+
+class ReleasedLeases:
+    """The controllers of all released Leases. It reports their state to the HTTP API, and records their Events."""
+
+    def __init__(self, context: Context, wanted: tuple[ReleasedLease, ...]) -> None:
+        """Add one controller for each Lease to the manager."""
+        self._node = context.node
+        self._events = EventRecorder("a released or expired Lease")
+        workers = asyncio.Semaphore(_WORKERS)
+        self._controllers = [
+            context.manager.add("lease", LeaseController(context, each, self._events, workers), instance=each.full_name)
+            for each in wanted
+        ]
+
+    async def run(self) -> None:
+        """Create the Events of all Leases until cancelled."""
+        await self._events.run()
+
+    def enqueue_if_leading(self) -> None:
+        """Reconcile all Leases if this agent is the Raft leader, because its predecessor may have missed an exit."""
+        if self._node.leadership().established:
+            for each in self._controllers:
+                each.enqueue()
+
+    def list(self) -> LeaseList:
+        """Return the status of each Lease, in the order of the `release_leases` setting."""
+        return LeaseList(tuple(each.status() for each in self._controllers))
+
+    def released(self) -> dict[str, int]:
+        """Return how many times this agent has released each Lease, by `NAMESPACE/NAME`."""
+        return {each.wanted.full_name: each.released for each in self._controllers}
+
+    def ran_out(self) -> dict[tuple[str, str], int]:
+        """Return how many times each Kubernetes Lease expired because this agent did not release it.
+
+        The keys are `(NAMESPACE/NAME, reason)`.
+
+        Counts of 0 are included, because Prometheus misses the first increase of a counter that first appears with the
+        value 1.
+        """
+        return {
+            (each.wanted.full_name, reason.value): each.ran_out[reason]
+            for each in self._controllers
+            for reason in REASONS
+        }

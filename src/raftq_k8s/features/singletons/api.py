@@ -61,13 +61,10 @@ from raftq_k8s.api.http import JsonReader, find_namespace, json_response, path_p
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, from_error, too_many_connections
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.features.lease import LONGEST_LEASE
-from raftq_k8s.features.singletons.callers import Callers
-from raftq_k8s.features.singletons.coordinator import Refused, SingletonCandidate, namespace_of
-from raftq_k8s.features.singletons.election_calls import Call, JoinCall, RenewCall, Reply, StopCall
+from raftq_k8s.features.singletons.callers import Callers, RequestLimits
+from raftq_k8s.features.singletons.coordinator import LimitReached, Refused, SingletonCandidate, namespace_of
 from raftq_k8s.features.singletons.election_controller import Elections, NotServing
-from raftq_k8s.features.singletons.election_relay import ElectionRelay
-from raftq_k8s.features.singletons.limits import LimitReached
-from raftq_k8s.features.singletons.request_limits import RequestLimits
+from raftq_k8s.features.singletons.election_relay import Call, ElectionRelay, JoinCall, RenewCall, Reply, StopCall
 from raftq_k8s.features.singletons.tokens.pod_tokens import PodTokens
 from raftq_k8s.features.singletons.trials import TrialReport, Trials
 from raftq_k8s.node.errors import COMMIT_ERRORS

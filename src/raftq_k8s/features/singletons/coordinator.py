@@ -35,7 +35,6 @@ import msgspec
 
 from raftq_k8s.features.lease import LONGEST_LEASE, RaftView, ends_at, forgotten_until, granted_until
 from raftq_k8s.features.singletons import trials
-from raftq_k8s.features.singletons.limits import LimitReached, NamespaceLimits
 from raftq_k8s.features.singletons.trials import Trial, TrialReport, Trials, revision_of
 from raftq_k8s.raft.types import NEVER, NO_TERM, Instant, Milliseconds, Term
 from raftq_k8s.state.commands import ElectionCommand, ElectionStarting, ElectionStopped
@@ -58,6 +57,25 @@ _T = TypeVar("_T")
 
 class Refused(Exception):
     """A request about a singleton's election was rejected and had no effect. The message gives the cause."""
+
+
+class NamespaceLimits(msgspec.Struct, frozen=True):
+    """Limits that keep one namespace from using up what all singletons share. The value 0 means no limit."""
+
+    elections: int = 0
+    candidates: int = 0
+    joins_per_s: int = 0
+
+
+class LimitReached(Exception):
+    """A request was refused because of a configured limit, and had no effect.
+
+    `setting` is the name of the setting that holds the limit.
+    """
+
+    def __init__(self, setting: str, reason: str) -> None:
+        super().__init__(reason)
+        self.setting = setting
 
 
 class SingletonCandidate(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import logging
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 from weakref import WeakValueDictionary
@@ -24,6 +25,8 @@ from raftq_k8s.features.singletons.coordinator import (
     ElectionCoordinator,
     ElectionProposal,
     Grant,
+    LimitReached,
+    NamespaceLimits,
     PreviousStart,
     Refused,
     Renewal,
@@ -32,8 +35,6 @@ from raftq_k8s.features.singletons.coordinator import (
     namespace_of,
 )
 from raftq_k8s.features.singletons.election_summary import describe, find_conflict
-from raftq_k8s.features.singletons.limits import LimitReached, NamespaceLimits
-from raftq_k8s.features.singletons.run_counts import RunCounts
 from raftq_k8s.features.singletons.trials import TrialReport, Trials
 from raftq_k8s.node.errors import COMMIT_ERRORS, NotStarted, OutcomeUnknown
 from raftq_k8s.node.raftq import Raftq
@@ -64,15 +65,53 @@ _RECONNECTED: Final[Milliseconds] = 2000.0
 ELECTION_S: Final = 0.5
 """Maximum seconds that a request waits for a Raft election to finish. After that, the request fails."""
 
-log = logging.getLogger(__name__)
-
 
 _JoinAnswer: TypeAlias = "asyncio.Future[Grant | PreviousStart | None]"
 """The answer to a `join` request. `None` ends its long poll early, and the candidate keeps waiting."""
+RESTART_WITHIN: Final[Milliseconds] = 360_000.0
+"""Milliseconds for which a failed singleton is expected to return. The kubelet delays a restart by up to 5 minutes."""
+
+log = logging.getLogger(__name__)
 
 
 class NotServing(Exception):
     """This member is not the leader, or cannot confirm that it still is. Another member may be able to respond."""
+
+
+class RunCounts:
+    """Counts the starts and failures of singletons for the metrics. No election depends on these counts.
+
+    A singleton that crashes in every pod has neither a holder nor a candidate while Kubernetes delays the restarts.
+    Only its failed exit distinguishes it from a singleton that was removed on purpose.
+    """
+
+    def __init__(self) -> None:
+        self.starts: Counter[str] = Counter()
+        """Number of starts that this member has allowed, by election."""
+        self.failures: Counter[str] = Counter()
+        """Number of failed exits that this member has recorded, by election."""
+        self._failed_at: dict[str, Instant] = {}
+        """Time of each election's last exit, if that was a failure. The oldest comes first."""
+
+    def record_exit(self, name: str, now: Instant, *, failed: bool) -> None:
+        self._failed_at.pop(name, None)
+        if failed:
+            self.failures[name] += 1
+            self._failed_at[name] = now
+            if len(self._failed_at) > MAX_ELECTIONS:  # clients choose the names
+                self._discard(next(iter(self._failed_at)))
+
+    def has_failed_recently(self, name: str, now: Instant) -> bool:
+        return name in self._failed_at and now < self._failed_at[name] + RESTART_WITHIN
+
+    def forget(self, name: str, now: Instant) -> None:
+        """Discard the counts of an unused election, unless its singleton is expected to return."""
+        if not self.has_failed_recently(name, now):
+            self._discard(name)
+
+    def _discard(self, name: str) -> None:
+        for values in (self.starts, self.failures, self._failed_at):
+            values.pop(name, None)
 
 
 class _Requests:

@@ -11,6 +11,10 @@ The leader treats a call like a request of its own client. If the candidate disc
 so that the leader does not choose a candidate that is gone. If the follower disconnects, the leader cancels all of its
 calls. If the leader changes, the follower cancels the call and sends it to the new leader. Repeating a call is safe,
 because candidates repeat their requests too.
+
+A *call* is a candidate's request after authentication. Calls and replies are part of the format of the members'
+messages. A call contains the digest of the candidate's key, but not the key itself, and no API token or service account
+token.
 """
 
 import asyncio
@@ -22,14 +26,22 @@ from typing import Final, NamedTuple, Protocol, TypeAlias
 
 import msgspec
 
-from raftq_k8s.features.singletons.coordinator import Refused
-from raftq_k8s.features.singletons.election_calls import Call, JoinCall, RenewCall, Reply, StopCall, carry_out
+from raftq_k8s.features.singletons.coordinator import (
+    Grant,
+    LimitReached,
+    NotRaftLeader,
+    PreviousStart,
+    Refused,
+    Renewed,
+    SingletonCandidate,
+)
 from raftq_k8s.features.singletons.election_controller import ELECTION_S, Elections, NotServing
-from raftq_k8s.features.singletons.limits import LimitReached
+from raftq_k8s.features.singletons.trials import TrialReport, Trials, outcome_of
 from raftq_k8s.node.errors import COMMIT_ERRORS, NotStarted
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.output import LeadershipState
-from raftq_k8s.raft.types import MemberId
+from raftq_k8s.raft.types import MemberId, Milliseconds
+from raftq_k8s.status.elections import Outcome
 from raftq_k8s.transport.frames import RelayReceiver
 from raftq_k8s.util.control_loop import loop_time
 
@@ -39,6 +51,75 @@ _REPLY_S: Final = 3.0
 """Seconds that a follower waits for a reply, in addition to the long poll. The members' messages can get lost."""
 
 log = logging.getLogger(__name__)
+
+
+class JoinCall(msgspec.Struct, frozen=True, tag="join"):
+    election: str
+    candidate: SingletonCandidate
+    began_at: float
+    hold_ms: Milliseconds
+
+
+class RenewCall(msgspec.Struct, frozen=True, omit_defaults=True, tag="renew"):
+    election: str
+    token: int
+    key_digest: bytes
+    version: str
+    """Version of raftq that the candidate runs."""
+    hold_ms: Milliseconds
+    report: TrialReport | None = None
+
+
+class StopCall(msgspec.Struct, frozen=True, omit_defaults=True, tag="stopped"):
+    election: str
+    token: int
+    key_digest: bytes | None
+    container: str
+    failed: bool = False
+
+
+Call: TypeAlias = JoinCall | RenewCall | StopCall
+
+
+class Reply(msgspec.Struct, frozen=True, omit_defaults=True, tag="reply"):
+    """The leader's reply to a call. The fields mean the same as in the HTTP responses (`api.py`)."""
+
+    token: int | None = None
+    previous: int | None = None
+    problem: str | None = None
+    lease_ms: Milliseconds | None = None
+    stop: bool = False
+    trials: Trials = ()
+    outcome: Outcome | None = None
+
+
+async def carry_out(elections: Elections, call: Call) -> Reply:
+    """Serve `call` on this member. May raise `NotServing`, `Refused`, `LimitReached` or one of `COMMIT_ERRORS`."""
+    match call:
+        case JoinCall(name, candidate, began_at, hold_ms):
+            match await elections.join(name, candidate, began_at=began_at, hold_s=hold_ms / 1000):
+                case Grant(token):
+                    reply = Reply(token=token)
+                case PreviousStart(token):
+                    reply = Reply(previous=token)
+                case None:
+                    reply = Reply(problem=elections.find_conflict(name))
+            return _with_trials(reply, elections.trials(name), candidate.pod)
+        case RenewCall(name, token, key_digest, version, hold_ms, report):
+            renewal = await elections.renew(name, token, key_digest, hold_ms / 1000, version, report)
+            if isinstance(renewal, NotRaftLeader):
+                raise NotServing
+            if not isinstance(renewal, Renewed):
+                return Reply()
+            reply = Reply(lease_ms=renewal.lease_ms, stop=renewal.stop)
+            return _with_trials(reply, elections.trials(name), elections.holder_of(name).pod)
+        case StopCall(name, token, key_digest, container, failed):
+            await elections.report_stopped(name, token, key_digest=key_digest, container=container, failed=failed)
+            return Reply()
+
+
+def _with_trials(reply: Reply, trials: Trials, pod: str) -> Reply:
+    return msgspec.structs.replace(reply, trials=trials, outcome=outcome_of(trials, pod))
 
 
 class CallFailure(msgspec.Struct, frozen=True, omit_defaults=True, tag="failure"):

@@ -8,13 +8,16 @@ from raftq_k8s.controllers.operator import ControllerInfo
 from raftq_k8s.features.context import Feature, FeatureContext
 from raftq_k8s.features.singletons import crashes, pod_watches
 from raftq_k8s.features.singletons.api import ElectionApi
+from raftq_k8s.features.singletons.coordinator import NamespaceLimits
 from raftq_k8s.features.singletons.election_controller import Elections
-from raftq_k8s.features.singletons.limits import NamespaceLimits
-from raftq_k8s.features.singletons.start_events import StartEvents
 from raftq_k8s.features.singletons.tokens.pod_tokens import PodTokens
 from raftq_k8s.features.singletons.tokens.signing_keys import SigningKeys
 from raftq_k8s.features.singletons.tokens.token_reviews import TokenReviews
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.events import EventRecorder
+from raftq_k8s.kube.objects import ObjectReference, Uid
 from raftq_k8s.node.status import NodeStatus, RaftRole
+from raftq_k8s.state.commands import ElectionStarting
 
 
 def setup(context: FeatureContext) -> None:
@@ -43,6 +46,21 @@ def serve(http: HttpApi, elections: Elections, tokens: PodTokens | None) -> None
     http.on_response.append(api.name_cluster)
     http.on_close.append(api.relay.close)
     http.metrics.add(_METRICS, partial(_read_metrics, elections))
+
+
+class StartEvents(EventRecorder):
+    def __init__(self, client: KubeClient) -> None:
+        super().__init__("the start of a singleton", is_optional=True)
+        self._client = client
+
+    def record(self, start: ElectionStarting) -> None:
+        """Queue the Kubernetes Event `ProgramStarted` on the singleton's pod. Do nothing if the pod is not known."""
+        namespace, _, name = start.election.rpartition("/")
+        pod, _, container = start.container.partition("/")
+        if namespace and container:
+            subject = ObjectReference("Pod", start.pod, Uid(pod))
+            message = f"starting the singleton {name} in this pod with fencing token {start.token}"
+            self.create(self._client.in_namespace(namespace), subject, "ProgramStarted", message)
 
 
 def _read_metrics(elections: Elections, status: NodeStatus) -> Readings:

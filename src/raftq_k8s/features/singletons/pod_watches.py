@@ -18,10 +18,13 @@ Like `crashes.py`, the controller polls on the leader and sleeps on a follower.
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
+
+import msgspec
 
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.lease import LONGEST_LEASE
@@ -29,22 +32,36 @@ from raftq_k8s.features.singletons.coordinator import namespace_of
 from raftq_k8s.features.singletons.crashes import SingletonCrashController
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.features.singletons.program_end import prove_end
-from raftq_k8s.features.singletons.watch_preparation import WatchPreparation, WatchTimings
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeExpired, KubeForbidden
 from raftq_k8s.kube.objects import Pod, ResourceVersion, Terminated
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.kube.rules.termination import Unproven
-from raftq_k8s.kube.runtime import Reconciler, Result
+from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.kube.watch_events import WatchEvent
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.util.control_loop import ControlLoop, loop_time
 
 _MAX_WATCHES: Final = 32
 """Maximum number of namespaces to watch. Each watch takes a connection, and receives all pod events there."""
+_VERBS: Final = ("watch", "list", "get")
+_DENIED_S: Final = 60.0
+"""Seconds until a namespace without the permission is checked again."""
+_ALLOWED_S: Final = 900.0
+"""Seconds until a namespace with the permission is checked again."""
 
 log = logging.getLogger(__name__)
+
+
+class WatchTimings(msgspec.Struct, frozen=True):
+    """Timings of the watches of singletons' pods, in seconds."""
+
+    interval: float = 0.5
+    """Interval at which the holders are examined. It is also the first delay before a request is repeated."""
+    checkpoint: float = 20.0
+    """Interval at which the resourceVersion of pods is noted."""
+    longest_retry: float = 10.0
 
 
 def setup(context: Context, elections: Elections, timings: WatchTimings = WatchTimings()) -> None:  # noqa: B008 (it is frozen)
@@ -52,6 +69,99 @@ def setup(context: Context, elections: Elections, timings: WatchTimings = WatchT
     context.manager.add("singleton-permissions", preparation)
     watches = context.manager.add("singleton-pods", PodWatches(context, elections, preparation, timings))
     context.on_role_change(watches.enqueue)
+
+
+class WatchPermissions:
+    """Checks the RBAC permissions early, so that `raftq doctor` can report a missing Role before it is needed."""
+
+    def __init__(self, client: KubeClient, allowed: dict[str, bool]) -> None:
+        """Prepare to fill `allowed` with the result for each namespace."""
+        self._client = client
+        self._allowed = allowed
+        self._check_at: dict[str, float] = {}
+        self._loop = ControlLoop(log)
+
+    async def check(self, namespaces: Collection[str]) -> None:
+        """Check those of `namespaces` that are due, and forget all other namespaces. May raise `KubeError`."""
+        for namespace in self._allowed.keys() - namespaces:
+            del self._allowed[namespace]
+            self._check_at.pop(namespace, None)
+            self._loop.resolved(source=namespace)
+        for namespace in namespaces:
+            if loop_time() >= self._check_at.get(namespace, 0.0):
+                self.record(namespace, is_allowed=await self._is_allowed(namespace))
+
+    def may_watch(self, namespace: str) -> bool:
+        """Return whether a watch is worth trying. That is also the case before the first check."""
+        return self._allowed.get(namespace, True)
+
+    def record(self, namespace: str, *, is_allowed: bool) -> None:
+        """Store whether the agents may watch the pods of a namespace, and schedule the next check."""
+        self._allowed[namespace] = is_allowed
+        self._check_at[namespace] = loop_time() + (_ALLOWED_S if is_allowed else _DENIED_S)
+        if is_allowed:
+            self._loop.resolved(f"the agents may now watch pods in namespace {namespace}", source=namespace)
+        else:
+            self._loop.report(
+                f"the agents lack an RBAC permission to get, list or watch pods in namespace {namespace}, so a "
+                "singleton there with --on-outage keep may need `raftq elections release` after its pod is deleted. "
+                "Grant all three permissions in the Role raftq-programs, and bind it to the agents' ServiceAccount",
+                source=namespace,
+            )
+
+    async def _is_allowed(self, namespace: str) -> bool:
+        client = self._client.in_namespace(namespace)
+        for verb in _VERBS:
+            if not await client.is_allowed(verb, PODS):
+                return False
+        return True
+
+
+class WatchPreparation(Reconciler):
+    """Checks the RBAC permissions, and notes the resourceVersions (rule 2), while the singletons are still healthy.
+
+    It sleeps while there are no such singletons, and therefore on every follower.
+    """
+
+    def __init__(self, client: KubeClient, allowed: dict[str, bool], timings: WatchTimings) -> None:
+        """Prepare to fill `allowed` with whether the agents may watch pods, for each namespace with a holder."""
+        super().__init__(log, RetryDelays.between(timings.interval, timings.longest_retry))
+        self.permissions = WatchPermissions(client, allowed)
+        self.checkpoints: deque[ResourceVersion] = deque(maxlen=2)
+        """The last two resourceVersions of pods that were noted. The older one comes first."""
+        self._client = client
+        self._timings = timings
+        self._holders: Sequence[ElectionStarting] = ()
+        self._checkpoint_at = 0.0
+
+    def set_holders(self, holders: Sequence[ElectionStarting]) -> None:
+        """Replace the holders whose pods may have to be watched."""
+        if holders and not self._holders:  # otherwise the controller is polling, and a back-off must not end early
+            self.enqueue()
+        self._holders = holders
+
+    def describe_failure(self, error: KubeError) -> None:
+        """Log the error for debugging, and return no warning."""
+        log.debug("cannot prepare to watch the pods of singletons (will retry): %s", error)
+
+    async def reconcile(self) -> Result:
+        namespaces = {namespace_of(each.election) for each in self._holders}
+        await self.permissions.check(namespaces)
+        await self._note_checkpoint()
+        return Result(self._timings.interval if namespaces else None)
+
+    async def _note_checkpoint(self) -> None:
+        """Note the current resourceVersion of pods, if that is due. May raise `KubeError`."""
+        pods = ((namespace_of(each.election), each.pod) for each in self._holders if each.container)
+        namespace, pod = next((each for each in pods if self.permissions.may_watch(each[0])), ("", ""))
+        if not namespace:
+            self.checkpoints.clear()
+        elif not self.checkpoints or loop_time() >= self._checkpoint_at:
+            try:
+                self.checkpoints.append(await self._client.in_namespace(namespace).get_version(PODS, pod))
+                self._checkpoint_at = loop_time() + self._timings.checkpoint
+            except KubeForbidden:
+                self.permissions.record(namespace, is_allowed=False)
 
 
 @dataclass(eq=False)

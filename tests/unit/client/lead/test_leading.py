@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftq_k8s.client.lead import leading, work_run
+from raftq_k8s.client.lead import leading
 from raftq_k8s.client.lead.leading import InProcessCandidate
 from raftq_k8s.client.lead.work_state import SLOW_STOP_MS
 from raftq_k8s.wrapper.agents import ElectionRequestRefused
@@ -22,8 +22,7 @@ from tests.support.waiting import until
 
 @pytest.fixture(autouse=True)
 def simulated_clock(monkeypatch):
-    for module in (leading, work_run):
-        monkeypatch.setattr(module, "boottime", clock)
+    monkeypatch.setattr(leading, "boottime", clock)
 
 
 @pytest.fixture
@@ -278,7 +277,7 @@ async def test_token_is_invalid_in_a_forked_process(link, monkeypatch):
     lead(link, work)
     await asyncio.sleep(1)
     assert work.tokens[0].is_valid
-    monkeypatch.setattr(work_run, "os", SimpleNamespace(getpid=lambda: 0))
+    monkeypatch.setattr(leading, "os", SimpleNamespace(getpid=lambda: 0))
     assert not work.tokens[0].is_valid
 
 
@@ -366,7 +365,7 @@ async def test_call_stands_again_if_the_work_returns_because_it_was_cancelled(li
 
 @in_fake_time
 async def test_work_does_not_start_on_a_lease_that_expired_before_its_first_step(link, monkeypatch):
-    create = work_run.WorkRun.__init__
+    create = leading.WorkRun.__init__
 
     def create_late(self, *arguments):
         create(self, *arguments)
@@ -375,7 +374,7 @@ async def test_work_does_not_start_on_a_lease_that_expired_before_its_first_step
     async def work(token):
         return int(token)
 
-    monkeypatch.setattr(work_run.WorkRun, "__init__", create_late)
+    monkeypatch.setattr(leading.WorkRun, "__init__", create_late)
     assert await lead(link, work) == 2
 
 

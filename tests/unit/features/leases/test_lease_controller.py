@@ -10,7 +10,7 @@ from raftq_k8s.config.released_leases import ReleasedLease
 from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.leases import feature, lease_controller, proof
-from raftq_k8s.features.leases.registry import ReleasedLeases
+from raftq_k8s.features.leases.lease_controller import ReleasedLeases
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.object_watch import ObjectWatch
 from raftq_k8s.kube.runtime import Manager

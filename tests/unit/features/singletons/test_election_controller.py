@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftq_k8s.features.singletons import coordinator, election_controller, run_counts
+from raftq_k8s.features.singletons import coordinator, election_controller
 from raftq_k8s.features.singletons.coordinator import USUAL_LEASE, Grant, Refused, Renewed, SingletonCandidate
 from raftq_k8s.features.singletons.election_controller import Elections, NotServing
 from raftq_k8s.node.errors import OutcomeUnknown
@@ -231,7 +231,7 @@ async def test_singleton_that_was_stopped_after_a_failure_is_not_expected_to_ret
 
 
 async def test_only_the_latest_failed_elections_are_remembered(elections, monkeypatch):
-    monkeypatch.setattr(run_counts, "MAX_ELECTIONS", 2)
+    monkeypatch.setattr(election_controller, "MAX_ELECTIONS", 2)
     for name in "abc":
         await run_and_exit(elections, name, failed=True)
     assert elections.runs.failures.keys() == elections.runs.starts.keys() == {"b", "c"}

@@ -8,9 +8,8 @@ from msgspec.msgpack import encode
 
 from raftq_k8s.api.server import HttpLimits
 from raftq_k8s.features.singletons import election_controller, election_relay
-from raftq_k8s.features.singletons.election_calls import RenewCall
-from raftq_k8s.features.singletons.election_relay import Answered, CallFailure, Forwarded
-from raftq_k8s.features.singletons.limits import NamespaceLimits
+from raftq_k8s.features.singletons.coordinator import NamespaceLimits
+from raftq_k8s.features.singletons.election_relay import Answered, CallFailure, Forwarded, RenewCall
 from raftq_k8s.transport import websocket
 from tests.support.api.election_members import election_members
 from tests.support.waiting import until

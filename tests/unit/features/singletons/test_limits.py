@@ -3,8 +3,12 @@
 import pytest
 
 from raftq_k8s.api.rate_limit import BURST, RateLimit
-from raftq_k8s.features.singletons.coordinator import ElectionCoordinator, SingletonCandidate
-from raftq_k8s.features.singletons.limits import LimitReached, NamespaceLimits
+from raftq_k8s.features.singletons.coordinator import (
+    ElectionCoordinator,
+    LimitReached,
+    NamespaceLimits,
+    SingletonCandidate,
+)
 from tests.support.programs.coordinator_member import ANNA, BERT, CARL, REFUSAL, Member
 
 

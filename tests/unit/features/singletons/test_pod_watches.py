@@ -15,8 +15,7 @@ from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.singletons import crashes, pod_watches
 from raftq_k8s.features.singletons.coordinator import USUAL_LEASE, SingletonCandidate
 from raftq_k8s.features.singletons.election_controller import Elections, NotServing
-from raftq_k8s.features.singletons.pod_watches import PodWatches
-from raftq_k8s.features.singletons.watch_preparation import WatchPreparation, WatchTimings
+from raftq_k8s.features.singletons.pod_watches import PodWatches, WatchPermissions, WatchPreparation, WatchTimings
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.runtime import Manager, Result
 from raftq_k8s.node.config import RaftqOptions
@@ -32,6 +31,7 @@ from tests.support.kube.recorded_pod import described_pod, running, stopped
 from tests.support.waiting import until
 
 FAST = WatchTimings(interval=0.005, checkpoint=3600.0, longest_retry=0.01)
+ALL = {(verb, "pods", "") for verb in ("get", "list", "watch")}
 
 
 class Scene:
@@ -296,3 +296,25 @@ async def test_standby_takes_over_on_a_real_leader():
                 assert (await join(pods.starts[2])).token > first.token
         finally:
             await node.destroy()
+
+
+@pytest.mark.parametrize("missing", sorted(ALL))
+async def test_missing_permission_is_checked_each_minute_and_a_granted_one_rarely(missing, monkeypatch):
+    async with FakeKubeApi() as api:
+        client, allowed = KubeClient(KubeClientConfig(api.url, "agents")), {}
+        permissions = WatchPermissions(client, allowed)
+
+        async def result_at(now):
+            monkeypatch.setattr(pod_watches, "loop_time", lambda: now)
+            await permissions.check({"test"})
+            return allowed["test"]
+
+        api.allowed = ALL - {missing}
+        assert not await result_at(0)
+        api.allowed = ALL
+        assert [await result_at(59), await result_at(60)] == [False, True]
+        api.allowed = set()
+        assert [await result_at(959), await result_at(960)] == [True, False]
+        await permissions.check(set())
+        assert allowed == {}
+        await client.close()

@@ -11,7 +11,7 @@ from raftq_k8s.api.client_connections import ClientConnections
 from raftq_k8s.api.server import HttpLimits
 from raftq_k8s.features.singletons import coordinator, election_controller
 from raftq_k8s.features.singletons.callers import SERVICE_ACCOUNT_HEADER
-from raftq_k8s.features.singletons.limits import NamespaceLimits
+from raftq_k8s.features.singletons.coordinator import NamespaceLimits
 from raftq_k8s.wrapper.election_client import KEEPS_MS
 from tests.support.api.election_members import election_members
 

@@ -4,9 +4,14 @@ from itertools import permutations
 
 import pytest
 
-from raftq_k8s.features.singletons.coordinator import ElectionCoordinator, Refused, SingletonCandidate
+from raftq_k8s.features.singletons.coordinator import (
+    ElectionCoordinator,
+    LimitReached,
+    NamespaceLimits,
+    Refused,
+    SingletonCandidate,
+)
 from raftq_k8s.features.singletons.election_summary import describe
-from raftq_k8s.features.singletons.limits import LimitReached, NamespaceLimits
 from raftq_k8s.features.singletons.trials import (
     FORGET_MS,
     MAX_TRIALS,
