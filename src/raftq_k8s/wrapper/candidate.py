@@ -266,17 +266,9 @@ class RunCandidate:
         if self._readiness is not None:
             self._readiness.trial.observe(verdict.health, now, is_failing=verdict.is_failing)
             self._readiness.publish()
-        if not self._schedule.failed_rounds:
-            self._end_hanging_program(verdict.problem)
-
-    def _end_hanging_program(self, problem: str | None) -> None:
-        """If the program's health check has failed (`problem`), begin to shut down with a non-zero exit code.
-
-        This is not called while the agents are unreachable. No other pod could take over then, and the same outage may
-        be what makes the check fail.
-        """
-        if problem is not None:
-            self._log_problem(f"stopping the program so that a standby can run it, because {problem}")
+        # While the agents are unreachable, no other pod could take over, and the same outage may fail the probe.
+        if not self._schedule.failed_rounds and verdict.problem is not None:
+            self._log_problem(f"stopping the program so that a standby can run it, because {verdict.problem}")
             self._is_ending = True
             self._exit_code = 1
 

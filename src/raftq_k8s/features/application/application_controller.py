@@ -231,19 +231,12 @@ class ApplicationController:
         if not self._running:
             return
         self._loop.enqueue()
-        try:
-            async with asyncio.timeout(self._timeouts.stop):
-                await self._application_stopped.wait()
-        except TimeoutError:
+        if not await hooks.completes_within(self._timeouts.stop, self._application_stopped.wait()):
             log.warning(
                 "the application's stop was not confirmed within application_stop_timeout_ms; the agent continues "
                 "without waiting for it"
             )
-            return
-        try:
-            async with asyncio.timeout(_COMMIT_TIMEOUT_S):
-                await self._lease_released.wait()
-        except TimeoutError:
+        elif not await hooks.completes_within(_COMMIT_TIMEOUT_S, self._lease_released.wait()):
             log.warning(
                 "could not record in the Raft log that the application has stopped, so the next leader may have to "
                 "wait for the application lease to expire"

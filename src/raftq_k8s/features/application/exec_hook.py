@@ -9,7 +9,7 @@ import signal
 from collections.abc import Sequence
 from typing import Final
 
-from raftq_k8s.features.application.hooks import HookFailed, NotifyHook, RoleNotice, environment
+from raftq_k8s.features.application.hooks import HookFailed, NotifyHook, RoleNotice, completes_within, environment
 from raftq_k8s.util.processes import die_with_parent
 
 _KILL_WAIT_S: Final = 1.0
@@ -54,9 +54,7 @@ class ExecHook(NotifyHook):
 async def _kill_group(process: asyncio.subprocess.Process) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(_KILL_WAIT_S):
-            await process.wait()
+    await completes_within(_KILL_WAIT_S, process.wait())
 
 
 # ------------------------------------------------------------------------------------------------------- command line

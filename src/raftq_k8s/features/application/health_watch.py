@@ -14,7 +14,7 @@ import logging
 import math
 from collections.abc import Callable, Collection
 from ipaddress import ip_address
-from typing import Final, Protocol
+from typing import Final
 
 import aiohttp
 
@@ -74,11 +74,6 @@ class ApplicationHealthCheck:
             return f"{self._target}: {error}"
 
 
-class Check(Protocol):
-    async def find_problem(self) -> str | None:
-        """Run the check, and return why it failed, or `None` if the application is healthy."""
-
-
 def check_timeout_s(unhealthy_after: Milliseconds) -> float:
     """Return the timeout of one health check in seconds: half of `unhealthy_after`, but at most 5 seconds."""
     return min(_MAX_TIMEOUT_S, unhealthy_after / 2000)
@@ -90,7 +85,7 @@ def check_interval_s(unhealthy_after: Milliseconds) -> float:
 
 
 class StartedApplicationWatch:
-    def __init__(self, application: ApplicationController, check: Check, interval_s: float) -> None:
+    def __init__(self, application: ApplicationController, check: ApplicationHealthCheck, interval_s: float) -> None:
         self._application = application
         self._check = check
         self._interval_s = interval_s
@@ -128,7 +123,9 @@ class StartedApplicationWatch:
 
 
 class PermanentApplicationWatch:
-    def __init__(self, check: Check, unhealthy_after: Milliseconds, *, clock: Callable[[], Instant] = boottime) -> None:
+    def __init__(
+        self, check: ApplicationHealthCheck, unhealthy_after: Milliseconds, *, clock: Callable[[], Instant] = boottime
+    ) -> None:
         self._check = check
         self._unhealthy_after = unhealthy_after
         self._clock = clock

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import logging
 from collections import Counter
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Literal
 
 import msgspec
@@ -129,6 +129,15 @@ class NotifyHook(Hook):
         raise NotImplementedError
 
 
+async def completes_within(seconds: float, waiting: Awaitable[object]) -> bool:
+    """Await `waiting`, and return `False` if it had to be cancelled after `seconds`."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await waiting
+        return True
+    return False
+
+
 def environment(notice: RoleNotice) -> dict[str, str]:
     """Return the `RAFTQ_*` environment variables that tell a command its role, the term and the leader."""
     return {
@@ -233,9 +242,7 @@ class HttpHook(Hook):
 
     async def wait_stopped(self) -> None:
         until = self._lease_until if self.claim is None else self.claim.ends_by(self._lease_until)
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(max(0.0, until - boottime()) / 1000):
-                await self._stopped.wait()
+        await completes_within(max(0.0, until - boottime()) / 1000, self._stopped.wait())
         if self.claim is not None:
             self.claim.ended()
 

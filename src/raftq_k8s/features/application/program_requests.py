@@ -12,6 +12,7 @@ from typing import Final, Literal, Protocol
 
 import msgspec
 
+from raftq_k8s.features.application import hooks
 from raftq_k8s.features.application.application_lease import ApplicationLease
 from raftq_k8s.features.application.hooks import ApplicationReport, ApplicationState, HttpHook, ReportRejected
 from raftq_k8s.features.application.program_claim import ProgramIdentity
@@ -70,7 +71,7 @@ class ProgramRequests:
         """
         await self._accept_proof(program)
         if program.key and self._hook is not None and self._may_start_soon(program):
-            await _wait_until_begun(self._hook)
+            await hooks.completes_within(_HELD_S, self._hook.started.wait())
         return await self._answer_now(program)
 
     async def report(self, report: ApplicationReport, program: ProgramIdentity) -> ApplicationState:
@@ -159,7 +160,8 @@ class ProgramRequests:
         if state == "promoted":
             if now.wanted != "running":
                 raise ReportRejected("the program that sent this report is not allowed to run now: stop it")
-            await _wait_until_begun(self._hook)  # the hook starts slightly after the state changes to "running"
+            # The hook starts slightly after the state changes to "running".
+            await hooks.completes_within(_HELD_S, self._hook.started.wait())
             self._hook.promoted(Term(now.term or NO_TERM))
         elif claim is not None and not claim.belongs_to(program):
             raise ReportRejected(
@@ -174,10 +176,3 @@ class ProgramRequests:
         self._hook.stopped()
         if (term := self._running_term()) is not None:
             self._application.application_exited(term)
-
-
-async def _wait_until_begun(hook: HttpHook) -> None:
-    """Wait up to 0.5 seconds until the agent has decided to start the application."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(_HELD_S):
-            await hook.started.wait()

@@ -4,7 +4,6 @@ It tells the watchdog process (`wrapper/watchdog.py`) to start and stop COMMAND.
 """
 
 import asyncio
-import contextlib
 import json
 import logging
 import socket
@@ -12,7 +11,7 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any, Final
 
-from raftq_k8s.features.application.hooks import Hook, HookFailed, RoleNotice, environment
+from raftq_k8s.features.application.hooks import Hook, HookFailed, RoleNotice, completes_within, environment
 from raftq_k8s.features.lease import LeaseDeadlines
 from raftq_k8s.raft.types import Instant, Milliseconds, Term
 from raftq_k8s.util.boottime import boottime
@@ -122,6 +121,4 @@ class WatchdogHook(Hook):
 
     async def _next_report(self) -> None:
         self._reported.clear()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_REPEAT_S):
-                await self._reported.wait()
+        await completes_within(_REPEAT_S, self._reported.wait())

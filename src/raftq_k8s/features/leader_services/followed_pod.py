@@ -4,7 +4,7 @@ That pod holds a Kubernetes Lease, runs the program of a singleton, or responds 
 """
 
 from collections.abc import Collection, Mapping
-from typing import Final
+from typing import Final, TypeAlias
 
 import aiohttp
 
@@ -22,6 +22,9 @@ CHECK_S: Final = 1.0
 Also the timeout of each request.
 """
 
+Followed: TypeAlias = tuple[Collection[Uid], str | None]
+"""The pods that claim to be the workload's leader, and an error message unless there is exactly one."""
+
 
 def holder(identity: str, listed: Mapping[Uid, CandidatePod]) -> Uid | None:
     """Return the pod in `listed` that a Lease's `holderIdentity` refers to, or `None` if there is no such pod.
@@ -30,14 +33,6 @@ def holder(identity: str, listed: Mapping[Uid, CandidatePod]) -> Uid | None:
     """
     name = identity.partition("_")[0]
     return next((uid for uid, each in listed.items() if each.pod.name == name), None)
-
-
-def election_holder(start: ElectionStarting | None, listed: Mapping[Uid, CandidatePod]) -> Uid | None:
-    """Return the pod in `listed` that runs the singleton's program, or `None` if there is no such pod."""
-    uid = Uid(start.container.partition("/")[0]) if start is not None else None
-    if uid in listed:
-        return uid
-    return next((each for each, pod in listed.items() if start is not None and pod.pod.name == start.pod), None)
 
 
 async def answering(check: FollowHttp, listed: Mapping[Uid, CandidatePod]) -> set[Uid]:
@@ -59,48 +54,52 @@ async def answering(check: FollowHttp, listed: Mapping[Uid, CandidatePod]) -> se
     return found
 
 
-def describe_holder(name: str, lease: Lease | None, source: str) -> str:
-    """Return the error message for a leader Service that follows a Lease but cannot find the holder's pod."""
+def follow_lease(name: str, lease: Lease | None, listed: Mapping[Uid, CandidatePod], source: str) -> Followed:
     if lease is None:
-        return (
+        return (), (
             f"there is no Lease {name} in this namespace: start the program that creates it, or correct the "
             f"annotation {FOLLOW_ANNOTATION}"
         )
+    if (pod := holder(lease.spec.holder_identity or "", listed)) is not None:
+        return (pod,), None
     if not lease.spec.holder_identity:
-        return f"cannot determine the workload's leader, because the Lease {name} has no holder"
-    return (
+        return (), f"cannot determine the workload's leader, because the Lease {name} has no holder"
+    return (), (
         f"the holder of the Lease {name}, {lease.spec.holder_identity[:100]!r}, is not a pod of the Service {source}. "
         "If that pod was deleted, wait for a new holder. Otherwise, check that the Service selects the pod, and that "
         "the program uses its pod name as the holder identity"
     )
 
 
-def describe_election(name: str, start: ElectionStarting | None, source: str, agents_namespace: str) -> str:
-    """Return the error message for a leader Service that follows a singleton but cannot find the singleton's pod."""
+def follow_election(
+    name: str, start: ElectionStarting | None, listed: Mapping[Uid, CandidatePod], source: str, agents_namespace: str
+) -> Followed:
     if start is None:
-        return (
+        return (), (
             f"cannot determine the workload's leader, because the agents know of no running singleton {name} in this "
             f"namespace: for details, run raftq --namespace {agents_namespace} elections"
         )
-    return (
+    if (uid := Uid(start.container.partition("/")[0])) in listed:
+        return (uid,), None
+    for uid, each in listed.items():
+        if each.pod.name == start.pod:
+            return (uid,), None
+    return (), (
         f"cannot route to the singleton {name}, because its pod {start.pod} is not an endpoint of the Service {source}"
     )
 
 
-def describe_answers(check: FollowHttp, pods: Collection[str], source: str) -> str | None:
-    """Return an error message unless exactly one pod claims over HTTP to be the workload's leader.
-
-    `pods` contains the names of the pods that responded with status 200.
-    """
+async def follow_http(check: FollowHttp, listed: Mapping[Uid, CandidatePod], source: str) -> Followed:
+    pods = await answering(check, listed)
     if len(pods) == 1:
-        return None
+        return pods, None
     target = f"{check.scheme}:{check.port}{check.path}"
     if pods:
-        return (
+        return pods, (
             f"cannot determine the workload's leader, because several pods respond to {target} with status 200: "
-            f"{', '.join(sorted(pods))}"
+            f"{', '.join(sorted(listed[uid].pod.name for uid in pods))}"
         )
-    return (
+    return pods, (
         f"cannot determine the workload's leader, because no pod of the Service {source} responds to {target} with "
         "status 200"
     )

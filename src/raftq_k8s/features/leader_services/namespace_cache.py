@@ -8,10 +8,12 @@ import contextlib
 import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias, TypeVar
 
+from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.features.leader_services.decision import LatestRoute
 from raftq_k8s.features.leader_services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL, followed_lease
+from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
 from raftq_k8s.features.leader_services.route import SOURCE_ANNOTATION, is_written_by, routed_pod, write_order
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient
@@ -20,6 +22,7 @@ from raftq_k8s.kube.objects import EndpointSlice, Lease, Service
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, LEASES, SERVICES, of_services
 from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.kube.slice_writes import is_managed_by_agents
+from raftq_k8s.node.raftq import Raftq
 
 RELIST_S: Final = 30.0
 MAX_SERVICES: Final = 500
@@ -32,6 +35,17 @@ Watched: TypeAlias = Service | EndpointSlice | Lease
 _Object = TypeVar("_Object", Service, EndpointSlice, Lease)
 
 log = logging.getLogger(__name__)
+
+
+class NamespaceContext(NamedTuple):
+    """What the controllers of one namespace share, besides its cache."""
+
+    client: KubeClient
+    node: Raftq
+    replacement: ReplacementWatch
+    release: str
+    """`NAMESPACE/NAME` of the agents' StatefulSet."""
+    limiter: RateLimiter
 
 
 class NamespaceCache(Reconciler):

@@ -9,17 +9,14 @@ import logging
 import math
 from typing import Final
 
-from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.features.leader_services.decision import PATIENCE_S
 from raftq_k8s.features.leader_services.definition import SOURCE_LABEL
-from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
+from raftq_k8s.features.leader_services.namespace_cache import NamespaceContext
 from raftq_k8s.features.leader_services.route import RELEASE_ANNOTATION
-from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeNotFound
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, SERVICES, managed_by
 from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.kube.slice_writes import MANAGER, WriteSlice, send
-from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.util.control_loop import loop_time
 
@@ -44,25 +41,20 @@ class OrphanedSliceCollector(Reconciler):
     because a Service may have changed while there was no Raft leader.
     """
 
-    def __init__(
-        self, client: KubeClient, node: Raftq, replacement: ReplacementWatch, release: str, limiter: RateLimiter
-    ) -> None:
-        """Create the collector for the namespace of `client`. `release` is `NAMESPACE/NAME` of the StatefulSet."""
+    def __init__(self, context: NamespaceContext) -> None:
         super().__init__(log, RetryDelays.between(0.1, 30.0))
-        self._client = client
-        self._node = node
-        self._replacement = replacement
-        self._release = release
-        self._limiter = limiter
+        self._context = context
+        self._client = context.client
+        self._node = context.node
         self._unlabelled: dict[str, float] = {}
         """When the agent noticed that each former leader Service that still has an endpoint had lost its label."""
 
     async def throttle(self) -> None:
-        await self._limiter.acquire()
+        await self._context.limiter.acquire()
 
     async def reconcile(self) -> Result:
         """Empty the orphaned EndpointSlices, if this agent is the Raft leader or there has been none for 5 seconds."""
-        if self._replacement.replaced is not None:
+        if self._context.replacement.replaced is not None:
             return Result()
         is_leaderless = self._node.leadership().leader is None
         delay_s = SETTLE_S if is_leaderless else CHECK_S
@@ -90,7 +82,7 @@ class OrphanedSliceCollector(Reconciler):
         the slices, the write from here fails with a conflict.
         """
         routes = await self._client.list(ENDPOINT_SLICES, labels=managed_by(MANAGER))
-        ours = [each for each in routes if each.metadata.annotations.get(RELEASE_ANNOTATION) == self._release]
+        ours = [each for each in routes if each.metadata.annotations.get(RELEASE_ANNOTATION) == self._context.release]
         ours = [each for each in ours if each.endpoints]
         if not ours:
             self._unlabelled.clear()

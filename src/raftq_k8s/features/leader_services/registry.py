@@ -5,7 +5,7 @@ from typing import Any
 
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.features.leader_services.definition import SOURCE_LABEL, followed_lease
-from raftq_k8s.features.leader_services.namespace_cache import NamespaceCache
+from raftq_k8s.features.leader_services.namespace_cache import NamespaceCache, NamespaceContext
 from raftq_k8s.features.leader_services.orphaned_slices import OrphanedSliceCollector
 from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
 from raftq_k8s.features.leader_services.reason import Reason
@@ -82,16 +82,13 @@ class _NamespaceControllers:
     def __init__(self, context: Context, namespace: str, limiter: RateLimiter) -> None:
         self._manager = manager = context.manager
         self._client = client = context.client.in_namespace(namespace)
-        self._node = context.node
-        self._replacement = context.replacement
-        self._release = f"{context.client.namespace}/{context.settings.pods.statefulset}"
-        self._limiter = limiter
+        release = f"{context.client.namespace}/{context.settings.pods.statefulset}"
+        self._context = NamespaceContext(client, context.node, context.replacement, release, limiter)
         self._watches_leases = False
         self._is_closed = False
         self.controllers: dict[str, ServiceController] = {}
         self.cache = manager.add("service-cache", NamespaceCache(client, self._service_changed), instance=namespace)
-        collector = OrphanedSliceCollector(client, self._node, self._replacement, self._release, limiter)
-        self.orphaned_slices = manager.add("orphaned-slices", collector, instance=namespace)
+        self.orphaned_slices = manager.add("orphaned-slices", OrphanedSliceCollector(self._context), instance=namespace)
         self._events = manager.add("service-events", EventRecorder("a leader Service"))
         self._watch(SERVICES, ENDPOINT_SLICES)
 
@@ -122,16 +119,7 @@ class _NamespaceControllers:
             self._watches_leases = True
             self._watch(LEASES)
         if name not in self.controllers:
-            controller = ServiceController(
-                name,
-                self.cache,
-                self._client,
-                self._events,
-                self._node,
-                self._replacement,
-                self._release,
-                self._limiter,
-            )
+            controller = ServiceController(name, self.cache, self._events, self._context)
             self.controllers[name] = self._manager.add(
                 "leader-service", controller, instance=f"{self._client.namespace}/{name}"
             )

@@ -14,7 +14,6 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Final
 
-from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.controllers.pod_model import LeaderAnnotations
 from raftq_k8s.features.leader_services.candidates import SLICE_CONTROLLER, CandidatePod, candidates
 from raftq_k8s.features.leader_services.decision import (
@@ -40,18 +39,9 @@ from raftq_k8s.features.leader_services.definition import (
     routable,
     route_ports,
 )
-from raftq_k8s.features.leader_services.followed_pod import (
-    CHECK_S,
-    answering,
-    describe_answers,
-    describe_election,
-    describe_holder,
-    election_holder,
-    holder,
-)
-from raftq_k8s.features.leader_services.namespace_cache import MAX_SERVICES, RELIST_S, NamespaceCache
+from raftq_k8s.features.leader_services.followed_pod import CHECK_S, follow_election, follow_http, follow_lease
+from raftq_k8s.features.leader_services.namespace_cache import MAX_SERVICES, RELIST_S, NamespaceCache, NamespaceContext
 from raftq_k8s.features.leader_services.port_probe import probe
-from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
 from raftq_k8s.features.leader_services.reason import Reason, describe
 from raftq_k8s.features.leader_services.route import (
     REASON_ANNOTATION,
@@ -66,7 +56,6 @@ from raftq_k8s.features.leader_services.route import (
     routed_pod,
     write_order,
 )
-from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.objects import MANAGER_LABEL, EndpointSlice, ObjectReference, Uid
@@ -74,7 +63,6 @@ from raftq_k8s.kube.resources import ENDPOINT_SLICES, managed_by
 from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.kube.slice_writes import SliceWrite, WriteSlice, is_managed_by_agents, send
 from raftq_k8s.node.errors import NoLeader, NotStarted, Overloaded
-from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.status.services import ServiceStatus
 from raftq_k8s.util.control_loop import all_completed, loop_time
@@ -108,33 +96,16 @@ class _Outdated(Exception):
 
 
 class ServiceController(Reconciler):
-    def __init__(
-        self,
-        name: str,
-        cache: NamespaceCache,
-        client: KubeClient,
-        events: EventRecorder,
-        node: Raftq,
-        replacement: ReplacementWatch,
-        release: str,
-        limiter: RateLimiter,
-    ) -> None:
-        """Create the controller of the leader Service `name`.
-
-        `client` must be for the namespace of `cache`. `release` is `NAMESPACE/NAME` of the agents' StatefulSet.
-        """
+    def __init__(self, name: str, cache: NamespaceCache, events: EventRecorder, context: NamespaceContext) -> None:
         super().__init__(log, _RETRY_DELAYS)
         self.namespace = cache.namespace
         self.name = name
         self.changes: Counter[Reason] = Counter()
         """The number of times that this agent has changed the active pod, by reason."""
         self._cache = cache
-        self._client = client
-        self._reporter = ServiceReporter(name, cache, client, events, node)
-        self._node = node
-        self._replacement = replacement
-        self._release = release
-        self._limiter = limiter
+        self._context = context
+        self._node = context.node
+        self._reporter = ServiceReporter(name, cache, events, context)
         self._definition: LeaderService | None = None
         """The parsed leader Service, or `None` if it is invalid or has not been read yet."""
         self._is_changed = True
@@ -156,7 +127,7 @@ class ServiceController(Reconciler):
 
     async def throttle(self) -> None:
         if self._is_changed:  # periodic probes are limited by `RateLimiter.min_probe_delay_s` instead
-            await self._limiter.acquire()
+            await self._context.limiter.acquire()
 
     async def reconcile(self) -> Result:
         is_changed, self._is_changed = self._is_changed, False
@@ -206,7 +177,7 @@ class ServiceController(Reconciler):
 
     def _leads(self) -> bool:
         """Return whether this agent is the Raft leader of a cluster that no recovery has replaced."""
-        return self._node.leadership().established and self._replacement.replaced is None
+        return self._node.leadership().established and self._context.replacement.replaced is None
 
     async def _lead(self, definition: LeaderService, *, is_changed: bool) -> float | None:
         """Probe the pods, choose the active pod and update the EndpointSlices. Only the Raft leader calls this.
@@ -232,7 +203,7 @@ class ServiceController(Reconciler):
             return CHECK_S
         if elected is not None and self._decider.leading is not None:
             return UNCLEAR_AFTER_S - unclear_s if 0.0 <= unclear_s < UNCLEAR_AFTER_S else None
-        return max(self._decider.probe_delay_s(loop_time()), self._limiter.min_probe_delay_s())
+        return max(self._decider.probe_delay_s(loop_time()), self._context.limiter.min_probe_delay_s())
 
     # ------------------------------------------------------------------------------------------------------------- read
 
@@ -274,7 +245,7 @@ class ServiceController(Reconciler):
         listed = candidates(each for each in slices if each.service == definition.source)
         try:
             for each in self._routes.values():
-                check_release(each, self._release)
+                check_release(each, self._context.release)
             listed = routable(definition, listed)
         finally:  # the status should show the listed pods even if the Service is invalid
             shown = next((each.metadata.annotations for each in self._routes.values()), {})
@@ -285,7 +256,7 @@ class ServiceController(Reconciler):
                 shown.get(REASON_ANNOTATION),
                 _age_s(shown.get(SINCE_ANNOTATION)),
                 write_order(self._routes.values()),
-                self._cache.latest_route(definition.source, self._release),
+                self._cache.latest_route(definition.source, self._context.release),
             )
             self._decider.observe(seen, loop_time())
             if seen.leader != leader:
@@ -300,34 +271,24 @@ class ServiceController(Reconciler):
     async def _read_elected(self, definition: LeaderService) -> Collection[Uid] | None:
         """Return the pods that the workload reports as its leader, or `None` if the agents choose the active pod."""
         listed = self._decider.seen.listed
+        elected: Collection[Uid] | None
         match definition.follow:
             case FollowLease(name):
-                lease = self._cache.lease(name)
-                pod = holder(lease.spec.holder_identity or "", listed) if lease is not None else None
-                unclear = None if pod is not None else describe_holder(name, lease, definition.source)
+                elected, unclear = follow_lease(name, self._cache.lease(name), listed, definition.source)
             case FollowElection(name):
                 start = self._node.state.elections.holders.get(f"{self.namespace}/{name}")
-                pod = election_holder(start, listed)
-                agents_namespace = self._release.partition("/")[0]
-                unclear = describe_election(name, start, definition.source, agents_namespace) if pod is None else None
+                agents_namespace = self._context.release.partition("/")[0]
+                elected, unclear = follow_election(name, start, listed, definition.source, agents_namespace)
             case FollowHttp() as check:
-                elected = await answering(check, self._decider.pods_to_poll())
-                self._note_unclear(
-                    describe_answers(check, [listed[uid].pod.name for uid in elected], definition.source)
-                )
-                return elected
+                elected, unclear = await follow_http(check, self._decider.pods_to_poll(), definition.source)
             case None:
-                self._note_unclear(None)
-                return None
-        self._note_unclear(unclear)
-        return () if pod is None else (pod,)
-
-    def _note_unclear(self, why: str | None) -> None:
-        if why is None:
+                elected, unclear = None, None
+        if unclear is None:
             self._unclear_since = math.inf
         elif self._unclear is None:
             self._unclear_since = loop_time()
-        self._unclear = why
+        self._unclear = unclear
+        return elected
 
     async def _probe(self, pods: Iterable[Uid]) -> None:
         listed = self._decider.seen.listed
@@ -424,14 +385,14 @@ class ServiceController(Reconciler):
             return []
         candidate = self._decider.seen.listed.get(pod or "")
         ports = route_ports(definition, candidate) if candidate is not None else ()
-        author = Author(self._release, LeaderAnnotations.by(role))
+        author = Author(self._context.release, LeaderAnnotations.by(role))
         for each in self._routes.values():
             check_term(each, author.annotations)
         route = DesiredRoute(candidate, ports, definition.source)
         return next_writes(self.name, self._routes, definition.ip_families, route, author, change)
 
     async def _send(self, write: SliceWrite) -> None:
-        self._cache.update(await send(self._client, write))
+        self._cache.update(await send(self._context.client, write))
 
     async def _remove_outlived(self) -> float | None:
         """Remove the leader Service's endpoint if its pod no longer exists.
@@ -441,7 +402,7 @@ class ServiceController(Reconciler):
         The Raft leader does this if the Service is invalid, and any agent does it after 5 seconds without a Raft
         leader. Return the seconds until the next check, or `None` to wait for a change.
         """
-        routes = [each for each in self._cache.slices(self.name) if is_written_by(each, self._release)]
+        routes = [each for each in self._cache.slices(self.name) if is_written_by(each, self._context.release)]
         pod = routed_pod(routes)
         source = self._cache.route_source(self.name)
         listed = candidates(self._cache.slices(source or ""))
@@ -455,9 +416,8 @@ class ServiceController(Reconciler):
         is_leaderless = self._node.status().leaderless_ms >= PATIENCE_S * 1000
         if left_s > 0.0 or not (self._leads() or is_leaderless):
             return max(left_s, 1.0)
-        if pod in present(
-            candidates(await self._client.list(ENDPOINT_SLICES, labels=managed_by(SLICE_CONTROLLER))), probes
-        ):
+        slices = await self._context.client.list(ENDPOINT_SLICES, labels=managed_by(SLICE_CONTROLLER))
+        if pod in present(candidates(slices), probes):
             return RELIST_S  # the pod still exists, because another Service selects it
         for each in routes:
             if each.endpoints:
@@ -497,18 +457,16 @@ class ServiceController(Reconciler):
 class ServiceReporter:
     """Keeps the problem and advice of one leader Service, and reports each once, in the log and in Events."""
 
-    def __init__(
-        self, name: str, cache: NamespaceCache, client: KubeClient, events: EventRecorder, node: Raftq
-    ) -> None:
+    def __init__(self, name: str, cache: NamespaceCache, events: EventRecorder, context: NamespaceContext) -> None:
         self.problem: str | None = None
         """Why the leader Service cannot be routed as it should be, or `None` if it can."""
         self.advice: str | None = None
         """A warning about a leader Service that is valid, or `None` if there is nothing to improve."""
         self._name = name
         self._cache = cache
-        self._client = client
         self._events = events
-        self._node = node
+        self._client = context.client
+        self._node = context.node
         self._is_reported = False
         """Whether `problem` needs no further report.
 

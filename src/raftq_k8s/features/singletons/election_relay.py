@@ -22,7 +22,7 @@ import contextlib
 import logging
 import secrets
 from functools import partial
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -42,7 +42,7 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import MemberId, Milliseconds
 from raftq_k8s.status.elections import Outcome
-from raftq_k8s.transport.frames import RelayReceiver
+from raftq_k8s.transport.websocket import WebsocketTransport
 from raftq_k8s.util.control_loop import loop_time
 
 _ATTEMPTS: Final = 4
@@ -162,17 +162,8 @@ class _Pending(NamedTuple):
     """Ends when the leader to which the call was sent is no longer this member's leader."""
 
 
-class Peers(Protocol):
-    """The part of the members' transport that carries forwarded calls."""
-
-    relay_receiver: RelayReceiver | None
-
-    def relay(self, destination: MemberId, payload: bytes) -> bool:
-        """Send `payload` to a member. Return `False` if that member is not connected or cannot receive it."""
-
-
 class ElectionRelay:
-    def __init__(self, node: Raftq, elections: Elections, peers: Peers | None) -> None:
+    def __init__(self, node: Raftq, elections: Elections, peers: WebsocketTransport | None) -> None:
         """Create the relay, and begin to receive the other members' calls. Without `peers`, nothing is forwarded."""
         self._node = node
         self._elections = elections

@@ -91,7 +91,7 @@ async def test_route_names_the_statefulset_in_the_namespace_of_the_agents(api, s
 
 
 async def test_replaced_leader_writes_no_slice_until_the_recovery_is_abandoned(api, running, services):
-    watch = services._namespaces["test"]._replacement
+    watch = services._namespaces["test"]._context.replacement
     orphan = slice_of("gone", pod("a"), name="gone-raftq-ipv4")
     api.slices["gone-raftq-ipv4"] = orphaned = msgspec.to_builtins(orphan)
     orphaned["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"] = "raftq"

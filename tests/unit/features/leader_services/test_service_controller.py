@@ -10,7 +10,7 @@ import pytest
 from raftq_k8s.controllers.bootstrap.replacement import ReplacementWatch
 from raftq_k8s.features.leader_services import decision, port_probe, probe_state, reason, service_controller
 from raftq_k8s.features.leader_services.definition import InvalidService
-from raftq_k8s.features.leader_services.namespace_cache import NamespaceCache
+from raftq_k8s.features.leader_services.namespace_cache import NamespaceCache, NamespaceContext
 from raftq_k8s.features.leader_services.probe_state import Attempt
 from raftq_k8s.features.leader_services.rate_limiter import RateLimiter
 from raftq_k8s.features.leader_services.reason import Reason
@@ -36,9 +36,8 @@ class Shop:
         self.replacement = ReplacementWatch(self.node)
         self.cache = NamespaceCache(client, lambda name: self.controller.enqueue())
         self.events = EventRecorder("a change of a leader Service")
-        self.controller = ServiceController(
-            "orders-leader", self.cache, client, self.events, self.node, self.replacement, "infra/raftq", LIMITER
-        )
+        self.context = NamespaceContext(client, self.node, self.replacement, "infra/raftq", LIMITER)
+        self.controller = ServiceController("orders-leader", self.cache, self.events, self.context)
         self.pods = {}
         self._programs = {}
 
@@ -289,16 +288,7 @@ async def test_second_leader_service_of_a_workload_joins_the_first(shop):
     await shop.api.until(lambda: shop.controller.status().spares)
     first = shop.controller
     await first.move("b")
-    second = ServiceController(
-        "orders-public-leader",
-        shop.cache,
-        first._client,
-        shop.events,
-        shop.node,
-        shop.replacement,
-        "infra/raftq",
-        LIMITER,
-    )
+    second = ServiceController("orders-public-leader", shop.cache, shop.events, shop.context)
     shop.create(service("orders-public-leader", leader_of="orders"))
     running = asyncio.create_task(second.run())
     await shop.api.until(lambda: second.status().leader == "b")
