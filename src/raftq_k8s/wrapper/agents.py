@@ -141,7 +141,6 @@ class AgentsClient:
         Each has the IP address to which it leads.
         """
         self._action = ""
-        """Action of the latest request."""
         self._tls_failure: AgentUnavailable | None = None
         """The latest failure of TLS in this round, unless an agent has responded since."""
 
@@ -152,7 +151,6 @@ class AgentsClient:
 
     @property
     def cluster(self) -> str | None:
-        """ID of the agents' cluster, if it is known."""
         return self._choice.cluster
 
     @property
@@ -358,7 +356,6 @@ class AgentsClient:
             self._connection = None
 
     def close(self) -> None:
-        """Close all connections."""
         self.drop()
         self._close_idle()
 

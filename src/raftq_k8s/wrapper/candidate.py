@@ -92,7 +92,6 @@ class RunCandidate:
         self._cluster: str | None = None
         """ID of the cluster that last answered a request, if any has named one."""
         self._last_message = ""
-        """Latest status message that was logged."""
         self._problems: set[str] = set()
         """Problems that have been logged since the latest status message."""
         self._exit_code = 0
@@ -258,7 +257,6 @@ class RunCandidate:
             self._health = HealthWatch(self._probes, self._interrupt_wait, variables_for_command())
 
     def _judge_health(self, verdict: Verdict, now: float) -> None:
-        """Act on the latest results of the program's probes."""
         if (reason := verdict.reason) and reason != self._probe_failure:
             state = "not ready yet" if verdict.health in (Health.STARTING, Health.WAITING) else "failing a probe"
             print(f"raftq run: the program is {state}: {reason}", file=sys.stderr, flush=True)

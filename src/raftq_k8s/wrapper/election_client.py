@@ -173,7 +173,6 @@ class CandidateState:
 
     @property
     def connect_timeout_ms(self) -> float:
-        """Milliseconds to wait for a connection before trying another agent."""
         return min(_ANSWER_MS, _CONNECT_SHARE * self._lease_ms)
 
     def retry_at(self, now: float, pause_ms: float) -> float:

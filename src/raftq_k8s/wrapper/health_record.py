@@ -42,8 +42,6 @@ class Health(Enum):
 
 
 class Verdict(NamedTuple):
-    """What the probes say about a program."""
-
     health: Health
     reason: str = ""
     """The latest failure of the probe that decides `health`. It is empty if that probe has passed since."""

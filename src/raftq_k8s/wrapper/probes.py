@@ -108,8 +108,6 @@ class Probes(NamedTuple):
 
 
 class Failure(NamedTuple):
-    """The result of an attempt that did not pass."""
-
     reason: str
     has_run: bool = True
     """False if the probe's command could not be started, which says nothing about the program."""

@@ -27,8 +27,6 @@ class ExecFailed(Exception):
 
 
 class ProcessTree:
-    """COMMAND and all processes that it has started."""
-
     def __init__(self, command: Sequence[str]) -> None:
         self._command = command
         self._process: subprocess.Popen[bytes] | None = None

@@ -14,8 +14,6 @@ from raftq_k8s.wrapper.probes import Exec, Failure, Probe, Probes
 
 
 class HealthWatch:
-    """Runs the probes in background threads, until `end` is called."""
-
     def __init__(self, probes: Probes, on_change: Callable[[], None], environment: Mapping[str, str]) -> None:
         """Start probing a program that has just started.
 

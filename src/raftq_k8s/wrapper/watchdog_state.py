@@ -1,4 +1,4 @@
-"""Decision logic of the watchdog (`watchdog.py`): when to start, terminate or kill COMMAND.
+"""Decision logic of the watchdog (`watchdog.py`): when to start, terminate or kill COMMAND. It does no I/O.
 
 All times are passed in as arguments, in milliseconds of CLOCK_BOOTTIME.
 """
@@ -43,8 +43,6 @@ class Order(NamedTuple):
 
 
 class WatchdogState:
-    """Decides when the watchdog starts, terminates or kills COMMAND. It does no I/O."""
-
     def __init__(self) -> None:
         self._order = Order(0, 0.0, 0.0, {})
         self.running = 0

@@ -102,7 +102,6 @@ class ApplicationController:
         reports = next((hook for hook in hooks if isinstance(hook, HttpHook)), None)
         record = ProgramRecord(node, lease.holder, self._stops_within_ms)
         self.programs = ProgramRequests(self, node, lease, reports, record, clock)
-        """Handler for the programs that poll `/v1/application` to learn whether they may run."""
 
         self._loop = ControlLoop(log)
         self._running = False

@@ -175,7 +175,6 @@ class ApplicationLease:
         self._led_term: Term = NO_TERM
         """Latest term in which this node was seen to be the leader."""
         self._elected_at: Instant = -math.inf
-        """Time at which this member noticed that it had become the leader."""
         self._released_term: Term = NO_TERM
         """Latest term in which this member tried to release the application lease and did not learn the outcome."""
         self.suspended = False

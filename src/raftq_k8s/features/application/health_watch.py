@@ -75,12 +75,10 @@ class ApplicationHealthCheck:
 
 
 def check_timeout_s(unhealthy_after: Milliseconds) -> float:
-    """Return the timeout of one health check in seconds: half of `unhealthy_after`, but at most 5 seconds."""
     return min(_MAX_TIMEOUT_S, unhealthy_after / 2000)
 
 
 def check_interval_s(unhealthy_after: Milliseconds) -> float:
-    """Return the interval between two health checks, in seconds."""
     return min(_MAX_INTERVAL_S, unhealthy_after / 5000)
 
 
@@ -151,7 +149,6 @@ class PermanentApplicationWatch:
         return max(0.0, self._clock() - self._unhealthy_since) / 1000
 
     async def run(self) -> None:
-        """Check the application's health periodically, until cancelled."""
         while True:
             await self.check()
             await asyncio.sleep(check_interval_s(self._unhealthy_after))

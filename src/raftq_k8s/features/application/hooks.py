@@ -1,8 +1,7 @@
 """Hooks, which tell the application in this member's pod to start as the leader or to stop.
 
 A hook only carries out a call and reports the result; `application_lease.py` decides what to do and when. Every hook
-must tolerate being told to stop when nothing is running, and getting the same call twice. This module contains the
-hooks of the HTTP API. The webhook and the hooks for commands, files and `raftq run` have their own modules.
+must tolerate being told to stop when nothing is running, and getting the same call twice.
 """
 
 import asyncio

@@ -56,8 +56,6 @@ class ProgramIdentity(msgspec.Struct, frozen=True):
 
 
 class ProgramClaim:
-    """Tracks which of the programs that poll `/v1/application` is allowed to run. Only one may run at a time."""
-
     def __init__(self) -> None:
         self._program: ProgramIdentity | None = None
         self._asked_at: Instant = 0.0
@@ -90,7 +88,6 @@ class ProgramClaim:
         return True
 
     def told(self, lease: LeaseDeadlines) -> None:
-        """Remember the lease deadlines that the agent is sending to the running program."""
         self._told = lease
 
     def promoted(self) -> None:

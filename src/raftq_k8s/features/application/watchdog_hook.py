@@ -1,7 +1,4 @@
-"""Hook through which an agent starts and stops the COMMAND of `raftq run`.
-
-It tells the watchdog process (`wrapper/watchdog.py`) to start and stop COMMAND.
-"""
+"""Hook that tells the watchdog process (`wrapper/watchdog.py`) to start and stop the COMMAND of `raftq run`."""
 
 import asyncio
 import json

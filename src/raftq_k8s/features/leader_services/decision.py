@@ -210,7 +210,6 @@ class Arrivals:
         self._workloads: dict[str, int] = {}
 
     def observe(self, listed: Iterable[CandidatePod]) -> None:
-        """Record which pods and workloads in `listed` are new, and forget those that have disappeared."""
         self._observations += 1
         pods = {each.pod.uid: each.workload for each in listed}
         self._pods = {uid: self._pods.get(uid, self._observations) for uid in pods}
@@ -234,7 +233,6 @@ def rank(candidate: CandidatePod, port: PortState, *, leads: bool) -> Rank:
 
 
 def is_ready(candidate: CandidatePod) -> bool:
-    """Return whether Kubernetes reports the pod as ready and not terminating."""
     return candidate.serving and not candidate.terminating
 
 
@@ -502,7 +500,6 @@ class Decider:
         return self.state(self.leading.pod.uid, now) if self.leading is not None else None
 
     def _reason(self, now: float) -> Reason:
-        """Return the reason for replacing the active pod."""
         if self.seen.leader is None:
             return Reason.FIRST
         if self.leading is None:

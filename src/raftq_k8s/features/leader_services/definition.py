@@ -19,7 +19,6 @@ from raftq_k8s.kube.objects import EndpointPort, Service, ServicePort, Uid
 SOURCE_LABEL: Final = "raftq.io/leader-of"
 FOLLOW_ANNOTATION: Final = "raftq.io/follow"
 _UNMATCHED: Final = {"raftq.io/direct": "written-by-the-leader"}
-"""The selector of a leader Service. It matches no pod, so Kubernetes adds no endpoints of its own."""
 _NAME: Final = re.compile(r".*-leader(-direct)?")
 _HTTP: Final = re.compile(r"(?P<scheme>https?):(?P<port>[0-9]{1,5})(?P<path>/\S*)?")
 _LEASE: Final = re.compile(r"lease/(?P<name>[a-z0-9]([-a-z0-9.]*[a-z0-9])?)")

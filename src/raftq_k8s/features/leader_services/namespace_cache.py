@@ -191,7 +191,6 @@ class NamespaceCache(Reconciler):
     # ------------------------------------------------------------------------------------------------------------ lists
 
     async def reconcile(self) -> Result:
-        """Refresh the whole cache from the Kubernetes API."""
         try:
             await self._relist()
         except KubeError as error:

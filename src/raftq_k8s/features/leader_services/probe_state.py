@@ -46,8 +46,6 @@ _TIMER_ERROR_S: Final = 0.005
 
 
 class Attempt(Enum):
-    """The result of one attempt to connect to a TCP port."""
-
     ANSWERED = "answered"
     REFUSED = "refused"
     """The connection was refused with a TCP reset. A rejection by ICMP counts as `SILENT` instead."""
@@ -55,8 +53,6 @@ class Attempt(Enum):
 
 
 class PortState(Enum):
-    """The state of a pod, as inferred from the probes of its port."""
-
     NOT_ASKED = "not asked yet"
     ANSWERS = "answers"
     UNKNOWABLE = "cannot be asked"
@@ -94,7 +90,6 @@ class ProbeResults:
         self._was_heard = False
 
     def keep(self, listed: Iterable[Uid]) -> None:
-        """Discard the probe results of all pods that are not in `listed`."""
         self._pods = {uid: self._pods[uid] for uid in listed if uid in self._pods}
 
     def forget_silence(self) -> None:

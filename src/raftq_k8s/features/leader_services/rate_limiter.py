@@ -28,7 +28,6 @@ class RateLimiter:
         self._lock = asyncio.Lock()
 
     async def acquire(self) -> None:
-        """Wait until the rate limit allows another reconciliation."""
         async with self._lock:
             await asyncio.sleep(_PAUSE_S)
 

@@ -17,8 +17,6 @@ from raftq_k8s.status.services import ServiceList
 
 
 class LeaderServices:
-    """The leader Services of all namespaces, as the HTTP API reads them."""
-
     def __init__(self, context: Context, namespaces: tuple[str, ...]) -> None:
         """Add the cache, the watch and the other parts of each namespace to the manager."""
         self._node = context.node

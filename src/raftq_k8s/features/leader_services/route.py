@@ -52,8 +52,6 @@ class Author(msgspec.Struct, frozen=True):
 
 
 class DesiredRoute(msgspec.Struct, frozen=True):
-    """The desired destination of a leader Service."""
-
     candidate: CandidatePod | None
     """The pod to route to, or `None` if the leader Service should have no endpoint."""
     ports: tuple[EndpointPort, ...] = ()

@@ -501,7 +501,6 @@ class ServiceReporter:
             self._create_event(service.metadata.uid, "NoRoute", problem, is_warning=True)
 
     def resolve(self) -> None:
-        """Record that the leader Service has no problem. If it had one, log that."""
         if self.problem is not None:
             log.info(
                 "this agent no longer sees a problem with the leader Service %s/%s", self._cache.namespace, self._name

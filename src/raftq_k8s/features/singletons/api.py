@@ -506,7 +506,6 @@ def _named(request: web.BaseRequest, namespace: str) -> str:
 
 
 def _version(request: web.BaseRequest) -> str:
-    """Return the version of raftq that the candidate runs."""
     return (
         request.headers.get(hdrs.USER_AGENT, "").removeprefix("raftq/")[:_MAX_VERSION].encode(errors="replace").decode()
     )

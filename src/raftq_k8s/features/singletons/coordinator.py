@@ -283,7 +283,6 @@ class ElectionCoordinator:
                 )
 
     def leave(self, name: str, key_digest: bytes) -> None:
-        """Remove a candidate from the waiting list."""
         left = tuple(each for each in self._of(name).waiting if each.candidate.key_digest != key_digest)
         if name in self.elections:
             self._change(name, waiting=left)

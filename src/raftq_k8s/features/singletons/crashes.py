@@ -41,11 +41,9 @@ from raftq_k8s.util.control_loop import loop_time
 _INTERVAL_S: Final = 0.2
 """Seconds between two checks for crashed singletons. The kubelet takes 0.1 to 2 seconds to record a termination."""
 _MAX_READS: Final = 10
-"""Maximum number of pods to read from the Kubernetes API in one check for crashed singletons."""
 _BACKOFF_FACTOR: Final = 0.1
 """The delay before a pod's next read is this fraction of the time for which the crash has been suspected."""
 _MAX_DELAY_S: Final = 10.0
-"""Maximum delay in seconds before the pod of a possibly crashed singleton is read again."""
 _FORBIDDEN_S: Final = 60.0
 """Seconds to pause reading pods in a namespace after the Kubernetes API has responded with 403 Forbidden."""
 
@@ -66,8 +64,6 @@ def setup(context: Context, elections: Elections) -> None:
 
 
 class SingletonCrashController(Reconciler):
-    """Reads the pods of singletons that have stopped renewing, and records the exits that their status proves."""
-
     def __init__(self, client: KubeClient, node: Raftq, elections: Elections) -> None:
         super().__init__(log, RetryDelays.between(_INTERVAL_S, _MAX_DELAY_S))
         self._node = node

@@ -155,8 +155,6 @@ _decoder: msgspec.msgpack.Decoder[Relayed] = msgspec.msgpack.Decoder(Relayed)
 
 
 class _Pending(NamedTuple):
-    """A call that this member has forwarded."""
-
     outcome: "asyncio.Future[Reply | CallFailure]"
     replaced: "asyncio.Task[None]"
     """Ends when the leader to which the call was sent is no longer this member's leader."""

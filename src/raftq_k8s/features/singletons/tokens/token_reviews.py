@@ -58,8 +58,6 @@ class ReviewTimings(msgspec.Struct, frozen=True):
 
 
 class _Result(msgspec.Struct, gc=False):
-    """What is known about one token."""
-
     expires_at: float
     """The token's expiry, in seconds since the epoch."""
     is_rejected: bool = False
