@@ -142,7 +142,8 @@ class User:
             status, replicas = found["status"], found["spec"]["replicas"]
             counts = {status.get(each) for each in ("replicas", "readyReplicas", "updatedReplicas")}
             is_current = status.get("observedGeneration") == found["metadata"]["generation"]
-            return is_current and counts == {replicas} and len(self.release.watch.pods.state) == replicas
+            pods = [name for name in self.release.watch.pods.state if name.startswith("store-")]
+            return is_current and counts == {replicas} and len(pods) == replicas
 
         eventually(is_rolled_out, "the rollout", timeouts.LONG_CLUSTER_TEST_S, every_s=1.0)
 
