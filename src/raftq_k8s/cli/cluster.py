@@ -2,13 +2,13 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable
-from typing import Annotated, TypeAlias
+from collections.abc import Callable, Collection, Mapping
+from typing import Annotated, Any, TypeAlias
 
 import typer
 from rich.table import Table
 
-from raftq_k8s.cli.common.agent_queries import describe_rival_preference, fetch_settings
+from raftq_k8s.cli.common.agent_queries import fetch_settings
 from raftq_k8s.cli.common.client_options import CommandClient, client_command
 from raftq_k8s.cli.common.output import (
     Exit,
@@ -23,6 +23,7 @@ from raftq_k8s.cli.common.output import (
 from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.recovery_checks import find_refusal
 from raftq_k8s.client import AgentStatus, Client, ClientError, MemberInfo
+from raftq_k8s.config.resolve import parse_priorities, split_member_name
 
 _CHANGE_TIMEOUT_S = 15.0
 _ADVICE_TIMEOUT_S = 3.0
@@ -305,4 +306,16 @@ async def _wait_for(client: Client, condition: Callable[[AgentStatus], bool]) ->
             if condition(status := await client.status()):
                 return status
         await asyncio.sleep(_POLL_INTERVAL_S)
+    return None
+
+
+def describe_rival_preference(leader: str, members: Collection[str], settings: Mapping[str, Any]) -> str | None:
+    """Say why a setting may move the leadership from `leader` to another of `members`, or return `None`."""
+    priorities = parse_priorities(settings.get("leader_priority", ""))
+    ranks = {name: priorities.get(split_member_name(name)[1], 0) for name in (leader, *members)}
+    own = ranks.pop(leader)
+    if better := [name for name, rank in ranks.items() if rank > own]:
+        return f"leader_priority prefers {', '.join(better)}, so the leadership may move again after a minute"
+    if (zone := settings.get("leader_zone")) and own in ranks.values():
+        return f"if {leader} is not in the leader_zone {zone}, the leadership may move to that zone after a minute"
     return None

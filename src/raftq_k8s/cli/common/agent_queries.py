@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Mapping
 from http import HTTPStatus
 from typing import Any
 
@@ -12,7 +11,6 @@ from raftq_k8s.cli.common.client_options import CommandClient
 from raftq_k8s.client import Client, ClientError
 from raftq_k8s.client.http import HttpRequest, HttpResponse
 from raftq_k8s.client.models import decode, decode_field
-from raftq_k8s.config.resolve import parse_priorities, split_member_name
 from raftq_k8s.status.verdict.facts import ClusterView
 
 _OTHER_SERVERS_TIMEOUT_S = 3.0
@@ -82,15 +80,3 @@ async def fetch_settings(client: Client, server: str | None = None) -> dict[str,
         return decode_field(response.body, "settings", dict[str, Any])
     except (ClientError, TimeoutError):
         return {}
-
-
-def describe_rival_preference(leader: str, members: Collection[str], settings: Mapping[str, Any]) -> str | None:
-    """Say why a setting may move the leadership from `leader` to another of `members`, or return `None`."""
-    priorities = parse_priorities(settings.get("leader_priority", ""))
-    ranks = {name: priorities.get(split_member_name(name)[1], 0) for name in (leader, *members)}
-    own = ranks.pop(leader)
-    if better := [name for name, rank in ranks.items() if rank > own]:
-        return f"leader_priority prefers {', '.join(better)}, so the leadership may move again after a minute"
-    if (zone := settings.get("leader_zone")) and own in ranks.values():
-        return f"if {leader} is not in the leader_zone {zone}, the leadership may move to that zone after a minute"
-    return None

@@ -10,7 +10,8 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
-from raftq_k8s.cli.common.agent_queries import describe_rival_preference, fetch_cluster, fetch_settings
+from raftq_k8s.cli.cluster import describe_rival_preference
+from raftq_k8s.cli.common.agent_queries import fetch_cluster, fetch_settings
 from raftq_k8s.cli.common.client_options import CommandClient
 from raftq_k8s.client import Client, RequestRejected, Unauthorized, Unreachable
 from raftq_k8s.client.http import HttpResponse
