@@ -30,7 +30,7 @@ _REPEAT_S = 60.0
 
 _CURE = "let the listener start its work with asyncio.create_task, and neither await nor return the task"
 
-_log = logging.getLogger("raftq_k8s.node.events.bus")  # applications configure their logging with this name
+_log = logging.getLogger(__name__)
 
 
 class RareWarnings:
