@@ -39,7 +39,7 @@ LEADERLESS_ELECTION_TIMEOUTS = 10
 log = logging.getLogger(__name__)
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class LocalAgentOperations:
     """Carries out the HTTP requests to diagnose, drain or recover this agent.
 

@@ -72,7 +72,7 @@ class StoppingApplication(Application, Protocol):
         """Wait until a promotion that outlasted `shut_down` has been undone, within the time limit of that call."""
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class Shutdown:
     node: Raftq
     timeouts: ShutdownTimeouts

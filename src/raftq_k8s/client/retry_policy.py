@@ -178,7 +178,7 @@ class LeaveServer(msgspec.Struct, frozen=True):
     """The error that ends the call, if there is one. The client still moves on first, for the sake of its next call."""
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class RetryPolicy:
     """Decides what follows each attempt of one call. `RetryingTransport.call` carries the decisions out."""
 
