@@ -45,12 +45,10 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, TypedDict
 
 if __name__ == "__main__":  # when run as a script, the interpreter has only the standard library on its path
     sys.path.append(str(Path(__file__).parents[2]))
-
-from typing import TypedDict
 
 from raftq_k8s.util.boottime import boottime
 from raftq_k8s.util.processes import adopt_orphans, die_with_parent
