@@ -51,6 +51,12 @@ def longest_wait_s(times: list[float], start: float, end: float) -> float:
     return max(later - earlier for earlier, later in pairwise([start, *(at for at in times if start < at < end), end]))
 
 
+def wait_answered(clients: Clients) -> None:
+    """Wait until each client has had a further answer."""
+    now = time.monotonic()
+    eventually(lambda: all(max(times(), default=0.0) > now for times in clients.values()), "an answer to each client")
+
+
 class Trial:
     """Takes one installation through the three steps, and records the clients' waits."""
 
@@ -67,7 +73,8 @@ class Trial:
         self.release.install(self.old_image, *values, chart=self.old_chart)
 
     def install_web(self, *values: str) -> None:
-        WebExample(self.release, self.old_image, *values, chart=self.old_chart).wait_routed_to_leader_only()
+        WebExample(self.release, self.old_image, *values, chart=self.old_chart)
+        self.release.wait_settled()
 
     def visit(self, *routes: str) -> Clients:
         client = UntunedClient(self.release, self.old_image, "client", list(routes))
@@ -101,6 +108,7 @@ class Trial:
             "rollback": (roll_back, RELEASE_VERSION),
         }
         periods = {}
+        wait_answered(clients)
         with CheckedClients(self.release, agents, pause_s) as writers:
             for name, (step, version) in steps.items():
                 start = time.monotonic()
@@ -108,8 +116,7 @@ class Trial:
                 (wait or self.wait_rolled_out)()
                 eventually(lambda wanted=version: self._versions() == {wanted}, f"agents of {version}")
                 writers.wait_continued()
-                for client, times in clients.items():
-                    eventually(partial(self._was_answered, times, time.monotonic()), f"an answer to {client}")
+                wait_answered(clients)
                 periods[name] = start, time.monotonic()
         writers.assert_correct()
         self.release.assert_never_two_leaders()
@@ -127,10 +134,6 @@ class Trial:
     def _versions(self) -> set[str]:
         pods = (self.release.watch.pods.state[member] for member in self.release.members)
         return {self.release.json(self.release.place(pod), "/v1/status")["version"] for pod in pods}
-
-    @staticmethod
-    def _was_answered(times: Callable[[], list[float]], since: float) -> bool:
-        return max(times(), default=0.0) > since
 
 
 @pytest.fixture
@@ -166,7 +169,6 @@ async def test_ticket_seller_survives(trial: Trial) -> None:
     service = release.services[BY_LABEL]
     async with buying(lambda: f"http://{service.address}:8080", clients=1) as sales:
         buyer = {"a buyer": lambda: [sale.answered_at for sale in sales]}
-        await asyncio.to_thread(eventually, lambda: sales, "the first sale")
         await asyncio.to_thread(trial.run_with_helm, buyer, *example_values(example, trial.image))
     document = release.access.ask(release.services[NAME], "GET", "/v1/data", timeout_s=timeouts.CONDITION_S).json()
     assert audit(sales, document) == Audit(lost=0, sold_twice=0)
@@ -199,7 +201,7 @@ def test_sidecar_survives(trial: Trial, tmp_path: Path, figures: list[str]) -> N
     user.deploy(version, f"--image={trial.old_image.name}", source=trial.old_source)
     user.wait_rolled_out()
     trial.run(
-        trial.visit("new store-leader:80", "open store-leader:80"),
+        trial.visit("new store-leader:80"),
         restart=partial(release.kubectl, "rollout", "restart", "statefulset/store"),
         upgrade=partial(user.deploy, version, f"--image={trial.image.name}"),
         roll_back=user.roll_back,

@@ -20,8 +20,8 @@ def visit(name, kind, address):
             answer = json.load(connection.getresponse())
         except (OSError, http.client.HTTPException):
             connection.close()
-            answer = {"pod": None, "term": None}
-        sys.stdout.write(json.dumps([name, answer["pod"], answer["term"]]) + "\n")
+            answer = {"pod": None}
+        sys.stdout.write(json.dumps([name, answer["pod"], answer.get("term")]) + "\n")
         sys.stdout.flush()
         time.sleep(0.1)
 
