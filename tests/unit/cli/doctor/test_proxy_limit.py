@@ -1,7 +1,4 @@
-"""`raftq doctor` finds a proxy that refuses clients, from the metrics that the proxy really renders.
-
-`raftq doctor` warns about a CPU limit that slows down the proxy.
-"""
+"""`raftq doctor` finds a proxy that a CPU limit slows down, or whose real metrics show that it refuses clients."""
 
 import asyncio
 from collections import Counter
@@ -28,7 +25,7 @@ METRICS_PORT = 7481
 def forwarder(port, connections, **dropped):
     counts = Counter({DropReason(reason): count for reason, count in dropped.items()})
     idle = {"destination": None, "accepted": 0, "closed_by_change": 0, "slowed": 0}
-    return SimpleNamespace(port=port, connections=connections, limit=100, dropped=counts, **idle)
+    return SimpleNamespace(port=port, connections=connections, slots=SimpleNamespace(limit=100), dropped=counts, **idle)
 
 
 def remote(local_port):
