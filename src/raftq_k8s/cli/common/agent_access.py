@@ -10,16 +10,13 @@ import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from raftq_k8s.client.http import BearerToken, normalize_endpoint
 from raftq_k8s.util.agent_address import current_token, split_url
 from raftq_k8s.util.host_port import parse_ip
 from raftq_k8s.util.text_input import trim
-
-if TYPE_CHECKING:
-    from raftq_k8s.cli.remote.cluster import RemoteCluster
 
 _THIS_MACHINE = "127.0.0.1"
 
@@ -80,11 +77,11 @@ def _host_of(address: str) -> str | None:
     return None
 
 
-def choose_token(token_file: Path | None, remote: "RemoteCluster | None") -> BearerToken:
-    """Return the token in `token_file`, or else in the Secret that `remote` has read, or else in RAFTQ_TOKEN.
+def choose_token(token_file: Path | None, from_secret: BearerToken | None) -> BearerToken:
+    """Return the token in `token_file`, or else the one from the agents' Secret, or else that in RAFTQ_TOKEN.
 
     Raises `ValueError` if RAFTQ_TOKEN is chosen and is invalid.
     """
-    if token_file is None and remote is not None and remote.token is not None:
-        return remote.token
+    if token_file is None and from_secret is not None:
+        return from_secret
     return BearerToken(token_file or current_token(os.environ.get("RAFTQ_TOKEN", "")) or None)
