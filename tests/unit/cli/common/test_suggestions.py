@@ -23,7 +23,7 @@ MENTIONS = (
     *("not use kubectl rollout undo,", "not run kubectl rollout undo", "with kubectl rollout undo, helm rollback or"),
     *("helm command", "usual helm upgrade", "later helm upgrade", "running helm upgrade", "raftq doctor again"),
     *("findings of raftq doctor", "output of raftq status", "output of raftq history", "use raftq data put --text"),
-    *("Collected by raftq {}", "because raftq {}"),
+    *("Collected by raftq {}", "because raftq {}", "run kubectl port-forward to an agent pod"),
     # These commands reach no cluster.
     *("kubectl kustomize", "helm plugin install", "raftq recover --help"),
 )
