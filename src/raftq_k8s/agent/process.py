@@ -12,7 +12,6 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from pathlib import Path
 from typing import NamedTuple, NoReturn, TypeAlias
 
 from pythonjsonlogger.core import RESERVED_ATTRS
@@ -22,7 +21,7 @@ from raftq_k8s.api.agent import OperationRefused
 from raftq_k8s.config.settings import ConfigError, LogFormat, LogLevel
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.util import nonblocking_output
-from raftq_k8s.util.processes import children
+from raftq_k8s.util.processes import children, is_zombie
 
 _REAP_INTERVAL_S = 1.0
 
@@ -165,7 +164,7 @@ async def reap_orphans() -> None:
     """
     ended: set[int] = set()
     while True:
-        earlier, ended = ended, set(filter(_has_ended, children()))
+        earlier, ended = ended, set(filter(is_zombie, children()))
         _reap(earlier & ended)
         await asyncio.sleep(_REAP_INTERVAL_S)
 
@@ -174,13 +173,6 @@ def _reap(zombies: set[int]) -> None:
     for child in zombies:
         with suppress(ChildProcessError):
             os.waitpid(child, os.WNOHANG)
-
-
-def _has_ended(process: int) -> bool:
-    try:
-        return Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()[0] == b"Z"
-    except OSError:
-        return False
 
 
 RestartWork: TypeAlias = Callable[[], None]

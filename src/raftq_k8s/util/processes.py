@@ -40,10 +40,19 @@ def process_ids() -> list[int]:
 
 def parent_of(process: int) -> int | None:
     """Return the ID of a process's parent, or `None` if the process no longer exists."""
+    return _read_state_and_parent(process)[1]
+
+
+def is_zombie(process: int) -> bool:
+    return _read_state_and_parent(process)[0] == b"Z"
+
+
+def _read_state_and_parent(process: int) -> tuple[bytes | None, int | None]:
     try:
-        return int(Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()[1])
+        state, parent, *_ = Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()
     except OSError:
-        return None
+        return None, None
+    return state, int(parent)
 
 
 def die_with_parent(parent: int) -> Callable[[], None]:
