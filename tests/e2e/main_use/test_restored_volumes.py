@@ -17,7 +17,7 @@ from tests.support.cluster.admission import admission_policies
 from tests.support.cluster.backup_manual import Manual, commands_with
 from tests.support.cluster.cluster_access import Access, Image, Object
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.raftq_release import MEMBERS, Release, namespace
+from tests.support.cluster.raftq_release import MEMBERS, NAME, Release, namespace
 from tests.support.cluster.restore_commands import (
     REBUILD_BACKUP,
     SALVAGE,
@@ -214,7 +214,10 @@ def test_mistaken_recovery_is_undone_with_the_plain_manifests_and_their_admissio
 def test_two_clusters_become_one_with_the_data_of_the_chosen_file(
     release: Release, image: Image, terminal: Terminal, tmp_path: Path, figures: list[str]
 ) -> None:
-    """The old members elect a leader while a restored member is down. The ConfigMap records the discarded cluster."""
+    """The old members accept a write while a restored member is down. The ConfigMap records the discarded cluster.
+
+    They would serve nothing if the ConfigMap still listed them as replaced, so it is emptied as by a forced upgrade.
+    """
     release.install(image)
     old = wait_cluster(release)
     manual = Manual(release.namespace, image, tmp_path)
@@ -227,6 +230,7 @@ def test_two_clusters_become_one_with_the_data_of_the_chosen_file(
     write_to(release, FIRST, "restored")
     [restored] = release.clusters()
     release.stop()
+    release.kubectl("patch", "configmap", f"{NAME}-bootstrap", "--type=merge", '--patch={"data":null}')
     with unmountable(release, FIRST):
         release.scale(3)
         write_to(release, SECOND, "revived")
