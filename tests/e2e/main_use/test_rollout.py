@@ -1,12 +1,13 @@
 """Upgrades that go wrong, and where the leader runs afterwards."""
 
+import secrets
 import time
 
 import pytest
 
 from raftq_k8s.api.readiness import READY_WITHOUT_LEADER_MS
 from tests.support import timeouts
-from tests.support.cluster.cluster_access import Image
+from tests.support.cluster.cluster_access import CommandFailed, Image
 from tests.support.cluster.raftq_release import MEMBERS, NAME, Release
 from tests.support.waiting import eventually
 
@@ -17,9 +18,12 @@ LAST = MEMBERS[-1]
 
 
 def test_release_that_cannot_join_stops_the_rollout_at_the_first_pod(release: Release, image: Image) -> None:
-    """Members without the shared secret reject the others, and are rejected."""
+    """Members with another shared secret reject the others, and are rejected. The chart does not compare secrets."""
     before = {name: pod.uid for name, pod in release.pods.items()}
-    release.upgrade(image, "--set", "peers.authentication=none")
+    with pytest.raises(CommandFailed, match="the running members use secret"):
+        release.upgrade(image, "--set", "peers.authentication=none")
+    release.kubectl("create", "secret", "generic", "other", f"--from-literal=secret={secrets.token_hex()}")
+    release.upgrade(image, "--set", "peers.secretName=other")
 
     def stays_unready() -> bool:
         """Without a leader among the others, the pod would become ready after `READY_WITHOUT_LEADER_MS`."""
