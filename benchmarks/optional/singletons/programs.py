@@ -22,7 +22,7 @@ import msgspec
 from benchmarks.shared.agents import running_agents
 from benchmarks.shared.peers import three_etcds
 from raftq_k8s.cli.demo.local_cluster import HOST, ClusterFailed
-from raftq_k8s.util.processes import die_with_parent
+from raftq_k8s.util.processes import die_with_parent, parent_of
 
 _PROGRAM = "import os, sys, time; print(os.getpid(), time.monotonic(), file=open(sys.argv[1], 'a')); time.sleep(3600)"
 _JOINED_S = 1.0
@@ -86,7 +86,9 @@ class _Wrappers:
     def wrapper_of(self, run: _Run) -> subprocess.Popen[bytes]:
         process, ours = run.process, {each.pid: each for each in self._processes}
         while process not in ours:  # a watchdog may be between them
-            process = int(Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[1])
+            if (parent := parent_of(process)) is None:
+                raise ClusterFailed("the singleton runs without a wrapper")
+            process = parent
         return ours[process]
 
     def close(self) -> None:
