@@ -53,7 +53,7 @@ def test_upgrade_keeps_the_bootstrap_record(release: Release, image: Image) -> N
 def test_pods_without_the_role_wait_and_name_the_missing_right(release: Release) -> None:
     wait_recorded(release)
     release.delete_all_volumes()
-    release.kubectl("patch", "configmap", CONFIG_MAP, "--type", "merge", "--patch", '{"data":null}')
+    release.empty_bootstrap_record()
     with release.without("rolebinding", NAME):
         release.kubectl("scale", "statefulset", NAME, "--replicas=3")
         eventually(
@@ -108,7 +108,7 @@ def test_old_members_serve_nothing_after_a_recovery_and_join_the_new_cluster(rel
 def test_pods_that_meet_late_bootstrap_one_cluster(release: Release, faults: Faults) -> None:
     lost = wait_recorded(release)
     release.delete_all_volumes()
-    release.kubectl("patch", "configmap", CONFIG_MAP, "--type", "merge", "--patch", '{"data":null}')
+    release.empty_bootstrap_record()
     nodes = kubectl("get", "nodes", "--output", "name").replace("node/", "").split()
     with faults.partitioned(*combinations(nodes, 2)):
         release.kubectl("scale", "statefulset", NAME, "--replicas=3")

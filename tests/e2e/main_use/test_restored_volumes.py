@@ -17,7 +17,7 @@ from tests.support.cluster.admission import admission_policies
 from tests.support.cluster.backup_manual import Manual, commands_with
 from tests.support.cluster.cluster_access import Access, Image, Object
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.raftq_release import MEMBERS, NAME, Release, namespace
+from tests.support.cluster.raftq_release import MEMBERS, Release, namespace
 from tests.support.cluster.restore_commands import (
     REBUILD_BACKUP,
     SALVAGE,
@@ -230,7 +230,7 @@ def test_two_clusters_become_one_with_the_data_of_the_chosen_file(
     write_to(release, FIRST, "restored")
     [restored] = release.clusters()
     release.stop()
-    release.kubectl("patch", "configmap", f"{NAME}-bootstrap", "--type=merge", '--patch={"data":null}')
+    release.empty_bootstrap_record()
     with unmountable(release, FIRST):
         release.scale(3)
         write_to(release, SECOND, "revived")

@@ -248,7 +248,7 @@ def move_record_to_birth(release: Release) -> None:
     data = {"cluster": record["cluster"], "birth": record["record"], "term": record["term"], "former": ""}
     birth = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}
     release.kubectl("create", "--filename=-", feed=json.dumps(birth))
-    release.kubectl("patch", "configmap", f"{NAME}-bootstrap", "--type=merge", '--patch={"data":null}')
+    release.empty_bootstrap_record()
 
 
 @pytest.mark.long

@@ -211,6 +211,9 @@ class Release:
         self.stop()
         self.kubectl("delete", "pvc", "--selector=app.kubernetes.io/name=raftq", f"--timeout={timeouts.CONDITION_S:g}s")
 
+    def empty_bootstrap_record(self) -> None:
+        self.kubectl("patch", "configmap", f"{NAME}-bootstrap", "--type=merge", '--patch={"data":null}')
+
     def lose_volume(self, member: str) -> None:
         """Delete the claim and the pod of a member, which comes back with an empty volume."""
         claims = json.loads(self.kubectl("get", "pvc", f"--selector={SELECTOR}", "--output", "json"))["items"]
