@@ -3,15 +3,17 @@
 import os
 import random
 import threading
+import time
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from tests.soak.program_history import ProgramHistory
 from tests.soak.second_release import SecondRelease
 from tests.support import timeouts
-from tests.support.cluster.cluster_access import Access, Image
+from tests.support.cluster.cluster_access import Access, CommandFailed, Image
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.elected_workload import ElectedWorkload
+from tests.support.cluster.elected_workload import ElectedWorkload, share_ca
 from tests.support.cluster.program_reports import Run
 from tests.support.cluster.raftq_release import MEMBERS, Release
 from tests.support.waiting import Unanswered, eventually
@@ -249,7 +251,13 @@ def delete_pods(_: Scene, targets: Sequence[Target]) -> Names:
 
 
 def install_agents_again(scene: Scene, targets: Sequence[Target]) -> Names:
+    """Replace the agents with a new installation, and give the wrappers its CA, as the manual demands."""
     scene.release.install_again(scene.image)
+    shop = targets[0].workload
+    share_ca(scene.release, shop.namespace)
+    # Unless a pod changes, the kubelet takes over a minute to update its files. Other faults may be deleting pods.
+    with suppress(CommandFailed):
+        shop.kubectl("annotate", "pods", "--all", "--overwrite", f"changed={time.monotonic()}")
     return [target.workload.name for target in targets]
 
 
