@@ -2,12 +2,10 @@
 
 from collections.abc import Callable, Sequence
 from heapq import heappop, heappush
-from typing import Any, TypeVar
+from typing import Any
 
 from raftq_k8s.raft import config
 from raftq_k8s.raft.types import Instant, Milliseconds
-
-T = TypeVar("T")
 
 _SEED_FACTOR = 0xD1342543DE82EF95
 _STREAM_FACTOR = 0xA0761D6478BD642F
@@ -31,10 +29,10 @@ class SimulationRng(config.SplitMix64):
     def integer_below(self, bound: int) -> int:
         return int(self.uniform(0.0, bound))
 
-    def choice(self, options: Sequence[T]) -> T:
+    def choice[T](self, options: Sequence[T]) -> T:
         return options[self.integer_below(len(options))]
 
-    def sample(self, options: Sequence[T], count: int) -> list[T]:
+    def sample[T](self, options: Sequence[T], count: int) -> list[T]:
         left = list(options)
         return [left.pop(self.integer_below(len(left))) for _ in range(count)]
 

@@ -1,6 +1,7 @@
 """Runs a singleton's election on a simulated cluster, and checks that at most one instance runs (invariant 13)."""
 
 from collections.abc import Callable, Sequence
+from copy import replace
 from functools import partial
 from itertools import count
 
@@ -46,7 +47,7 @@ class _Member:
         raft = view_raft(now, self._machine.driver.status(now), record, latest_start)
         consensus = self._machine.consensus
         knows_elections = consensus is not None and consensus.state.cluster_version >= ELECTION_VERSION
-        return msgspec.structs.replace(raft, leads=raft.leads and knows_elections)
+        return replace(raft, leads=raft.leads and knows_elections)
 
     def table(self) -> ElectionTable:
         return self._machine.state.elections

@@ -6,6 +6,8 @@ have many crashes and no partitions, and others the reverse. A plan is plain dat
 replayed, and reduced by removing faults.
 """
 
+from copy import replace
+
 import msgspec
 
 from raftq_k8s.config import resolve
@@ -179,9 +181,7 @@ def _clustered(faults: list[Fault], rng: SimulationRng) -> list[Fault]:
     """Return the faults, in 40% of the seeds moved so that those of each two-second interval nearly coincide."""
     if rng.chance(0.6):
         return faults
-    return [
-        msgspec.structs.replace(fault, at=fault.at // 2000.0 * 2000.0 + rng.uniform(0.0, 250.0)) for fault in faults
-    ]
+    return [replace(fault, at=fault.at // 2000.0 * 2000.0 + rng.uniform(0.0, 250.0)) for fault in faults]
 
 
 def election_plan(seed: int, duration: Milliseconds = 20_000.0) -> FaultPlan:
@@ -189,10 +189,10 @@ def election_plan(seed: int, duration: Milliseconds = 20_000.0) -> FaultPlan:
     kinds = ("crash", "crash-all", "freeze", "pause", "drift", "partition", "one-way", "lossy", "transfer", "slow-disk")
     plan = swarm_plan(seed, kinds, duration)
     configs = tuple(
-        msgspec.structs.replace(each, supported_versions=SUPPORTED_VERSIONS, automatic_version=ELECTION_VERSION)
+        replace(each, supported_versions=SUPPORTED_VERSIONS, automatic_version=ELECTION_VERSION)
         for each in plan.configs
     )
-    return msgspec.structs.replace(plan, configs=configs, candidates=3)
+    return replace(plan, configs=configs, candidates=3)
 
 
 def scripted_plan(seed: int, kind: str, duration: Milliseconds = 20_000.0) -> FaultPlan:
@@ -203,7 +203,7 @@ def scripted_plan(seed: int, kind: str, duration: Milliseconds = 20_000.0) -> Fa
     node = rng.integer_below(size)
     script = Fault(kind, rng.uniform(500.0, 3000.0), rng.uniform(200.0, 4000.0), node, amount=rng.uniform(0.0, 2000.0))
     others = [fault for fault in plan.faults if fault.node < size and not any(other >= size for other in fault.others)]
-    return msgspec.structs.replace(
+    return replace(
         plan,
         configs=(plan.configs * 5)[:size],
         initial_members=size,
@@ -214,7 +214,7 @@ def scripted_plan(seed: int, kind: str, duration: Milliseconds = 20_000.0) -> Fa
 
 
 def with_applications(plan: FaultPlan) -> FaultPlan:
-    return msgspec.structs.replace(plan, applications=True)
+    return replace(plan, applications=True)
 
 
 def with_many_elections(plan: FaultPlan) -> FaultPlan:
@@ -239,11 +239,11 @@ def with_many_elections(plan: FaultPlan) -> FaultPlan:
             partition = Fault("partition", at + rng.uniform(0.0, 200.0), rng.uniform(timeout, 2 * timeout), target)
             faults.append(partition)
             at = partition.at + partition.duration
-    return msgspec.structs.replace(plan, stream=False, faults=tuple(sorted(faults, key=lambda fault: fault.at)))
+    return replace(plan, stream=False, faults=tuple(sorted(faults, key=lambda fault: fault.at)))
 
 
 def with_timings(config: RaftConfig, timings: RaftTimings) -> RaftConfig:
-    return msgspec.structs.replace(
+    return replace(
         config,
         heartbeat=timings.heartbeat,
         minimum_election_timeout=timings.minimum_election,
@@ -253,7 +253,7 @@ def with_timings(config: RaftConfig, timings: RaftTimings) -> RaftConfig:
 
 def with_agent_settings(plan: FaultPlan, timings: RaftTimings) -> FaultPlan:
     configs = tuple(with_timings(config, timings) for config in plan.configs)
-    return msgspec.structs.replace(plan, configs=configs, resign_if_disk_full=False)
+    return replace(plan, configs=configs, resign_if_disk_full=False)
 
 
 def plan_for_seed(seed: int, kinds: tuple[str, ...], duration: Milliseconds) -> FaultPlan:
@@ -265,7 +265,7 @@ def plan_for_seed(seed: int, kinds: tuple[str, ...], duration: Milliseconds) -> 
     plan = with_applications(swarm_plan(seed, kinds, duration))
     if rng.chance(0.5):
         plan = with_agent_settings(plan, rng.choice(AGENT_TIMINGS))
-    plan = msgspec.structs.replace(plan, lost_members=rng.choice((0, 0, 1, 2)) if "crash" in kinds else 0)
+    plan = replace(plan, lost_members=rng.choice((0, 0, 1, 2)) if "crash" in kinds else 0)
     if set(MANY_ELECTIONS_KINDS) <= set(kinds) and rng.chance(MANY_ELECTIONS_SHARE):
         return with_many_elections(plan)
     return plan
@@ -318,7 +318,7 @@ def _configs(size: int, rng: SimulationRng, more: SimulationRng, rest: Simulatio
     replace_dead_after = rest.choice((None, None, 1000.0, 3000.0))
     lease_reads = rest.choice(((True,), (False,), (True, False)))
     return tuple(
-        msgspec.structs.replace(
+        replace(
             rng.choice(PROFILES) if mixed else profile,
             max_inflight=inflight,
             max_append_bytes=max_bytes,

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
+from copy import replace
 from functools import partial
 from multiprocessing import get_context
 
@@ -144,14 +145,14 @@ class _PlanShrinker:
                 break
             count = max(1, count // 2)
         for clients in (0, 1, 2):
-            if clients < self._best.clients and self._try(msgspec.structs.replace(self._best, clients=clients)):
+            if clients < self._best.clients and self._try(replace(self._best, clients=clients)):
                 break
         if self._best.session_clients:
-            self._try(msgspec.structs.replace(self._best, session_clients=0))
+            self._try(replace(self._best, session_clients=0))
         if self._best.lost_members:
-            self._try(msgspec.structs.replace(self._best, lost_members=0))
+            self._try(replace(self._best, lost_members=0))
         if self._best.applications:
-            self._try(msgspec.structs.replace(self._best, applications=False))
+            self._try(replace(self._best, applications=False))
         self._cut_duration()
         return self._best, self._violation
 
@@ -161,7 +162,7 @@ class _PlanShrinker:
         while first < len(self._best.faults):
             faults = self._best.faults
             fewer = faults[:first] + faults[first + count :]
-            if self._try(msgspec.structs.replace(self._best, faults=fewer)):
+            if self._try(replace(self._best, faults=fewer)):
                 any_left_out = True
             else:
                 first += count
@@ -171,7 +172,7 @@ class _PlanShrinker:
         end = self._violation.at_ms + SHRINK_MARGIN
         if end < self._best.duration:
             faults = tuple(fault for fault in self._best.faults if fault.at <= end)
-            self._try(msgspec.structs.replace(self._best, duration=end, faults=faults))
+            self._try(replace(self._best, duration=end, faults=faults))
 
     def _try(self, plan: FaultPlan) -> bool:
         if self._runs >= MAX_SHRINK_RUNS:

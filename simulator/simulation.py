@@ -1,5 +1,7 @@
 """Runs one simulation: injects the faults of a plan into a cluster, and reports the first violated invariant."""
 
+from copy import replace
+
 import msgspec
 
 from raftq_k8s.raft.membership import Member, Membership, ReplaceVoters
@@ -253,7 +255,7 @@ class Simulation:
         node.crash(silently=False)
         node.config = with_timings(node.config, fault.timings)
         if fault.amount:
-            node.config = msgspec.structs.replace(node.config, lease_reads=not node.config.lease_reads)
+            node.config = replace(node.config, lease_reads=not node.config.lease_reads)
         self._events.after(QUICK_RESTART, node.start)
 
     @staticmethod
@@ -356,10 +358,10 @@ class Simulation:
 
 def _without(membership: Membership, leaving: set[Member]) -> Membership:
     staying = tuple(voter for voter in membership.voters if voter not in leaving)
-    return msgspec.structs.replace(membership, voters=staying or membership.voters)
+    return replace(membership, voters=staying or membership.voters)
 
 
 def _with_lost_learners(membership: Membership, kept: set[Member]) -> Membership:
     """The membership after a leader has promoted learners of whose loss it does not know yet."""
     lost = tuple(learner for learner in membership.learners if learner not in kept)
-    return msgspec.structs.replace(membership, voters=(*membership.voters, *lost))
+    return replace(membership, voters=(*membership.voters, *lost))

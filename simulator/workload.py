@@ -7,6 +7,7 @@ different value.
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from copy import replace
 from unittest.mock import patch
 
 import msgspec
@@ -46,7 +47,7 @@ def marked_commands() -> Iterator[None]:
         decoded = commands.decode(command)
         if isinstance(decoded, commands.SessionCommand):
             unmarked = encode(commands.decode_nested(decoded))
-            decoded = msgspec.structs.replace(decoded, command=unmarked)
+            decoded = replace(decoded, command=unmarked)
         return may_enter_log(encode(decoded))
 
     with patch.object(commands, "may_enter_log", may_enter_without_mark):

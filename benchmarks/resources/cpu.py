@@ -4,6 +4,7 @@ import gc
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
+from copy import replace
 
 import msgspec
 
@@ -274,9 +275,7 @@ def measure_simulator() -> list[SimulatorSpeed]:
     Goal: at least 5 for three members without faults, and at least 1 with all kinds of faults and four clients.
     """
     calm_plans = [calm_plan(seed, duration=_CALM_DURATION) for seed in _CALM_SEEDS]
-    faulty_plans = [
-        msgspec.structs.replace(swarm_plan(seed), clients=_CLIENTS, session_clients=0) for seed in _FAULTY_SEEDS
-    ]
+    faulty_plans = [replace(swarm_plan(seed), clients=_CLIENTS, session_clients=0) for seed in _FAULTY_SEEDS]
     return [_measure_plans("no faults", calm_plans), _measure_plans("all faults, 4 clients", faulty_plans)]
 
 

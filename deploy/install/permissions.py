@@ -134,5 +134,5 @@ def _contains(live: Any, wanted: Any) -> bool:
     if isinstance(live, dict) and isinstance(wanted, dict):
         return all(_contains(live.get(field), value) for field, value in wanted.items())
     if isinstance(live, list) and isinstance(wanted, list):
-        return len(live) == len(wanted) and all(map(_contains, live, wanted))
+        return len(live) == len(wanted) and all(map(_contains, live, wanted, strict=True))
     return bool(live == wanted) or wanted is None or not (live or wanted)

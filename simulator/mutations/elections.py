@@ -1,5 +1,6 @@
 """Bugs in elections, leader leases and leadership transfers."""
 
+from copy import replace
 from typing import Any
 
 import msgspec
@@ -63,8 +64,8 @@ _consensus_init = consensus.Consensus.__init__
     seed=1,
 )
 def _forget_vote(self: consensus.Consensus, identity: Any, restored: Any, config: Any, seed: int, now: float) -> None:
-    forgotten = msgspec.structs.replace(restored.hard_state, vote=None)
-    _consensus_init(self, identity, msgspec.structs.replace(restored, hard_state=forgotten), config, seed, now)
+    forgotten = replace(restored.hard_state, vote=None)
+    _consensus_init(self, identity, replace(restored, hard_state=forgotten), config, seed, now)
 
 
 @mutation(
@@ -75,8 +76,8 @@ def _forget_vote(self: consensus.Consensus, identity: Any, restored: Any, config
     seed=1,
 )
 def _forget_term(self: consensus.Consensus, identity: Any, restored: Any, config: Any, seed: int, now: float) -> None:
-    forgotten = msgspec.structs.replace(restored.hard_state, term=Term(0), vote=None)
-    _consensus_init(self, identity, msgspec.structs.replace(restored, hard_state=forgotten), config, seed, now)
+    forgotten = replace(restored.hard_state, term=Term(0), vote=None)
+    _consensus_init(self, identity, replace(restored, hard_state=forgotten), config, seed, now)
 
 
 @mutation(

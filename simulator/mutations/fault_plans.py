@@ -1,8 +1,7 @@
 """Fault plans for bugs that need a rare combination of events. Each plan makes one such combination frequent."""
 
+from copy import replace
 from itertools import cycle
-
-import msgspec
 
 from raftq_k8s.node.snapshots import SnapshotBounds
 from raftq_k8s.raft.config import RaftConfig
@@ -28,7 +27,7 @@ def clocks_apart(plan: FaultPlan) -> FaultPlan:
     """
     drifts = tuple(Fault("drift", 0.0, node=node, amount=0.96 if node % 2 else 1.04) for node in range(3))
     cuts = tuple(Fault("partition", 3000.0 * turn, 2800.0, turn % 3, amount=1.0) for turn in range(1, 7))
-    return msgspec.structs.replace(
+    return replace(
         plan,
         configs=_configs(plan, 100.0, 1000.0, 1500.0, 3),
         initial_members=3,
@@ -55,7 +54,7 @@ def deposed_unaware(plan: FaultPlan) -> FaultPlan:
         cut_at = at + rng.uniform(0.5, 12.0)
         faults.append(Fault("transfer", at, node=target))
         faults += [Fault("one-way", cut_at, 500.0, sender, (deaf,)) for sender in (target, third)]
-    return msgspec.structs.replace(
+    return replace(
         plan,
         configs=_configs(plan, 200.0, 800.0, 1500.0, 3),
         initial_members=3,
@@ -77,7 +76,7 @@ def late_transfer_target(plan: FaultPlan) -> FaultPlan:
     faults = []
     for fault in plan.faults:
         faults += [fault, Fault("pause", fault.at + 1.0, rng.uniform(350.0, 550.0), fault.node)]
-    return msgspec.structs.replace(
+    return replace(
         plan,
         configs=_configs(plan, 200.0, 450.0, 500.0),
         latency=(20.0, 150.0),
@@ -106,8 +105,8 @@ def _after_restarts(plan: FaultPlan, following: Fault) -> FaultPlan:
         at = 700.0 + 900.0 * turn
         voter, target = rng.sample((0, 1, 2), 2)
         faults.append(Fault("crash", at, 10.0, voter))
-        faults.append(msgspec.structs.replace(following, at=at + rng.uniform(40.0, 120.0), node=target))
-    return msgspec.structs.replace(
+        faults.append(replace(following, at=at + rng.uniform(40.0, 120.0), node=target))
+    return replace(
         plan,
         configs=_configs(plan, 100.0, 400.0, 900.0, 3),
         initial_members=3,
@@ -125,13 +124,13 @@ def restart_after_lowered_timeout(plan: FaultPlan) -> FaultPlan:
     voter = plan.seed % 3
     faults = (Fault("reconfigure", 2500.0, node=voter, timings=LIBRARY_TIMINGS[0]), Fault("crash", 3000.0, 10.0, voter))
     slowest = max(AGENT_TIMINGS, key=lambda timings: timings.minimum_election)
-    return msgspec.structs.replace(with_agent_settings(calm_plan(plan.seed, duration=3500.0), slowest), faults=faults)
+    return replace(with_agent_settings(calm_plan(plan.seed, duration=3500.0), slowest), faults=faults)
 
 
 def redelivery_in_many_terms(plan: FaultPlan) -> FaultPlan:
     """Three members with short timeouts, many elections and redelivered messages. One client keeps the run cheap."""
     calm = calm_plan(plan.seed, clients=1, duration=10_000.0)
-    return with_many_elections(msgspec.structs.replace(calm, configs=_configs(calm, 50.0, 250.0, 500.0)))
+    return with_many_elections(replace(calm, configs=_configs(calm, 50.0, 250.0, 500.0)))
 
 
 def ineligible_member_ahead(plan: FaultPlan) -> FaultPlan:
@@ -142,12 +141,12 @@ def ineligible_member_ahead(plan: FaultPlan) -> FaultPlan:
         Fault("crash", 1500.0, 10_000.0, node=2),
     )
     calm = calm_plan(plan.seed, clients=4, duration=4000.0)
-    return msgspec.structs.replace(calm, faults=faults)
+    return replace(calm, faults=faults)
 
 
 def survivor_behind_ineligible_member(plan: FaultPlan) -> FaultPlan:
     """Like `ineligible_member_ahead`, but the leader stays down when the faults stop."""
-    return msgspec.structs.replace(ineligible_member_ahead(plan), duration=1499.0, lost_members=1)
+    return replace(ineligible_member_ahead(plan), duration=1499.0, lost_members=1)
 
 
 def cut_off_during_change(plan: FaultPlan) -> FaultPlan:
@@ -163,7 +162,7 @@ def cut_off_during_change(plan: FaultPlan) -> FaultPlan:
         voters = rng.sample(range(5), 4)
         faults.append(Fault("partition", at, 1500.0, isolated, amount=0.0))
         faults.append(Fault("replace-voters", at + 10.0, node=voters[0], others=tuple(voters[1:])))
-    return msgspec.structs.replace(
+    return replace(
         plan,
         configs=_configs(plan, 100.0, 300.0, 600.0, 5),
         initial_members=5,
@@ -176,15 +175,15 @@ def cut_off_during_change(plan: FaultPlan) -> FaultPlan:
 
 def at_least_two_voters(plan: FaultPlan) -> FaultPlan:
     faults = tuple(fault for fault in plan.faults if fault.kind != "replace-voters" or fault.others)
-    return msgspec.structs.replace(plan, faults=faults)
+    return replace(plan, faults=faults)
 
 
 def duplicated_snapshots(plan: FaultPlan) -> FaultPlan:
     """Snapshots of a single chunk, which is often duplicated and delayed."""
-    return msgspec.structs.replace(
+    return replace(
         plan,
         configs=tuple(
-            msgspec.structs.replace(config, max_chunk_bytes=1 << 16, entries_kept_behind_snapshot=0, cached_log_bytes=0)
+            replace(config, max_chunk_bytes=1 << 16, entries_kept_behind_snapshot=0, cached_log_bytes=0)
             for config in plan.configs
         ),
         snapshots=SnapshotBounds(after_bytes=300, after_entries=5, chunk_bytes=1 << 16),
@@ -196,7 +195,7 @@ def duplicated_snapshots(plan: FaultPlan) -> FaultPlan:
 
 def datagrams(plan: FaultPlan) -> FaultPlan:
     """Three members, so that commands are forwarded, and messages that are lost one by one."""
-    return msgspec.structs.replace(plan, configs=(plan.configs * 3)[:3], initial_members=3, stream=False, clients=8)
+    return replace(plan, configs=(plan.configs * 3)[:3], initial_members=3, stream=False, clients=8)
 
 
 def rolled_back_volume(plan: FaultPlan) -> FaultPlan:
@@ -219,9 +218,7 @@ def mixed_lease_reads(plan: FaultPlan) -> FaultPlan:
 
 def _with_lease_reads(plan: FaultPlan, settings: tuple[bool, ...]) -> FaultPlan:
     configs = zip(plan.configs, cycle(settings), strict=False)
-    return msgspec.structs.replace(
-        plan, configs=tuple(msgspec.structs.replace(config, lease_reads=lease_reads) for config, lease_reads in configs)
-    )
+    return replace(plan, configs=tuple(replace(config, lease_reads=lease_reads) for config, lease_reads in configs))
 
 
 def _configs(
@@ -230,7 +227,7 @@ def _configs(
     """The same timeouts for all machines: for `size` of them, or for those of the plan."""
     count = size or len(plan.configs)
     return tuple(
-        msgspec.structs.replace(
+        replace(
             config,
             heartbeat=heartbeat,
             minimum_election_timeout=minimum,

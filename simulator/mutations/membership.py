@@ -1,9 +1,8 @@
 """Bugs in configuration changes, and in the handshakes that keep stale processes out."""
 
 from collections.abc import Mapping
+from copy import replace
 from typing import Any
-
-import msgspec
 
 from raftq_k8s.raft import handshake, joining, membership, quorum, reconfiguration, transfer
 from raftq_k8s.raft.membership import Hello, Member, Membership, Rejection
@@ -36,8 +35,8 @@ _of = quorum.configuration_of
 )
 def _learners_vote(members: Membership) -> Configuration:
     voters = tuple(member for member in members.members if member not in members.outgoing or member in members.voters)
-    counted = _of(msgspec.structs.replace(members, voters=voters, learners=()))
-    return msgspec.structs.replace(counted, membership=members)
+    counted = _of(replace(members, voters=voters, learners=()))
+    return replace(counted, membership=members)
 
 
 @mutation(
@@ -52,7 +51,7 @@ def _learners_vote(members: Membership) -> Configuration:
 )
 def _new_half_only(members: Membership) -> Configuration:
     counted = _of(members)
-    return msgspec.structs.replace(counted, halves=counted.halves[:1])
+    return replace(counted, halves=counted.halves[:1])
 
 
 @mutation(
@@ -148,7 +147,7 @@ _removed = membership._without_member
     frequency=3.0,
 )
 def _without_tombstone(members: Membership, gone: Member) -> Membership:
-    return msgspec.structs.replace(_removed(members, gone), tombstones=members.tombstones)
+    return replace(_removed(members, gone), tombstones=members.tombstones)
 
 
 def _version_of_leader(state: RaftState) -> int:

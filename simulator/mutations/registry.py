@@ -8,12 +8,11 @@ different invariant may detect the mutation first.
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from simulator.faults import BASIC_KINDS, FaultPlan, swarm_plan
 from simulator.invariants import Invariant
 
-F = TypeVar("F", bound=Callable[..., Any])
 Original = Callable[..., Any] | tuple[Any, str]
 """A function or method, or (module, name) of a constant."""
 
@@ -49,7 +48,7 @@ def register(mutation: Mutation) -> None:
     MUTATIONS[mutation.name] = mutation
 
 
-def mutation(
+def mutation[F: Callable[..., Any]](
     name: str,
     target: Invariant,
     description: str,

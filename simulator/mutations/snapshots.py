@@ -1,9 +1,8 @@
 """Bugs in snapshots: what they contain, and how they replace a log."""
 
 from collections.abc import Iterator
+from copy import replace
 from typing import Any
-
-import msgspec
 
 from raftq_k8s.raft import lease, snapshots
 from raftq_k8s.raft.membership import Membership
@@ -81,8 +80,8 @@ _open_sessions = StateSnapshot._sessions_frames
 )
 def _without_replies(self: StateSnapshot) -> Iterator[Any]:
     for frame in _open_sessions(self):
-        sessions = [msgspec.structs.replace(session, replies=()) for session in frame.sessions]
-        yield msgspec.structs.replace(frame, sessions=sessions)
+        sessions = [replace(session, replies=()) for session in frame.sessions]
+        yield replace(frame, sessions=sessions)
 
 
 _install = StateMachine.install

@@ -2,9 +2,9 @@
 
 import json
 import sys
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.agent import failover_log
 from raftq_k8s.controllers.handover.transfer_target import READY

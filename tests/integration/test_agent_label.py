@@ -4,8 +4,8 @@ import asyncio
 import gc
 import logging
 from base64 import b64decode
+from copy import replace
 
-import msgspec
 import pytest
 from aiohttp import ClientSession
 
@@ -65,7 +65,7 @@ async def agent(config):
 async def agent_with_application(config):
     """Its application reports over HTTP. The previous one may run for two seconds."""
     options = {"application_status_source": "put", "application_stop_timeout_ms": 2000.0}
-    agent = Agent(resolve(msgspec.structs.replace(config, **options)))
+    agent = Agent(resolve(replace(config, **options)))
     yield agent
     await agent.close()
 
@@ -82,7 +82,7 @@ async def agent_with_application(config):
 async def test_invalid_setting_leaves_no_open_session(config, caplog, invalid):
     """The message about the setting is the last line of the log."""
     with pytest.raises(ConfigError):
-        Agent(resolve(msgspec.structs.replace(config, **invalid)))
+        Agent(resolve(replace(config, **invalid)))
     gc.collect()
     assert caplog.messages == []
 
@@ -108,7 +108,7 @@ async def test_watch_shows_a_changed_label_and_the_deletion_of_the_pod(agent, ap
 
 async def test_leader_writes_its_address_and_removes_it_at_the_end(config, api):
     direct = {"direct_route": "raftq-leader-direct", "pod_ips": "10.0.0.1", "namespace": "test"}
-    agent = Agent(resolve(msgspec.structs.replace(config, **direct)))
+    agent = Agent(resolve(replace(config, **direct)))
     await agent.start(MemberLogFilter(POD))
     await api.until(lambda: addresses(api) == ["10.0.0.1"])
     await agent.drain_and_close_http("end of the test")
@@ -185,7 +185,7 @@ async def test_error_of_a_part_ends_the_agent(agent, monkeypatch):
 async def test_changes_need_the_token_that_the_first_agent_wrote_to_the_secret(config, api, tmp_path):
     api.create_secret("raftq-auth")
     files = {"token_file": str(tmp_path / "raftq.token"), "peer_secret_file": str(tmp_path / "raftq.secret")}
-    resolved = resolve(msgspec.structs.replace(config, auth_secret=str(tmp_path / "mount"), **files))
+    resolved = resolve(replace(config, auth_secret=str(tmp_path / "mount"), **files))
     await operator_setup.obtain_auth_secret(resolved)
     agent = Agent(resolved)
     try:
@@ -209,7 +209,7 @@ async def test_agent_moves_its_copies_off_the_volume_and_into_a_secret_of_anothe
         (tmp_path / f"raftq.{key}").write_text(f"the old value of {key}")
     files = {"token_file": str(memory / "raftq.token"), "peer_secret_file": str(memory / "raftq.secret")}
     moved = {"auth_secret": str(mount), "auth_secret_name": "other", "auth_copies": str(memory)}
-    resolved = resolve(msgspec.structs.replace(config, **moved, **files))
+    resolved = resolve(replace(config, **moved, **files))
     await operator_setup.obtain_auth_secret(resolved)
     for key, value in api.secrets["other"]["data"].items():
         (mount / key).write_bytes(b64decode(value))
@@ -228,7 +228,7 @@ async def test_agent_starts_with_the_admin_and_metrics_tokens_that_it_has_just_g
         f"{key.replace('-', '_')}_file": str(tmp_path / f"raftq.{key}")
         for key in ("token", "admin-token", "metrics-token")
     }
-    resolved = resolve(msgspec.structs.replace(config, auth_secret=str(tmp_path / "mount"), **files))
+    resolved = resolve(replace(config, auth_secret=str(tmp_path / "mount"), **files))
     await operator_setup.obtain_auth_secret(resolved)
     agent = Agent(resolved)
     try:

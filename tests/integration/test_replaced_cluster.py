@@ -4,9 +4,9 @@ import asyncio
 import contextlib
 import json
 import shlex
+from copy import replace
 from functools import partial
 
-import msgspec
 import pytest
 from aiohttp import ClientSession
 
@@ -102,7 +102,7 @@ async def test_running_leader_loses_its_label_its_proxy_and_its_application(api,
 
     destinations = [None]
     with_application = {"application_status_source": "put", "application_stop_timeout_ms": 2000.0}
-    async with running(msgspec.structs.replace(config, **with_application)), HttpTransport() as transport:
+    async with running(replace(config, **with_application)), HttpTransport() as transport:
         watch = LeaderWatch(transport, [f"http://127.0.0.1:{config.http_port}"], print, needs_confirmation=True)
         proxy = asyncio.create_task(watch.run(destinations.append))
         try:

@@ -2,9 +2,9 @@
 
 import asyncio
 from contextlib import closing
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.raft.persistence import Write
 from raftq_k8s.storage.offline import ARCHIVE_FOLDER

@@ -1,6 +1,7 @@
 """Tests that the simulated applications write late, and that each check of invariant 14 detects a late write."""
 
-import msgspec
+from copy import replace
+
 import pytest
 
 from simulator.faults import FAULT_KINDS, Fault, calm_plan, plan_for_seed
@@ -9,7 +10,7 @@ from simulator.mutations import MUTATIONS, apply_mutation
 from simulator.simulation import Simulation
 
 TRANSFERS = tuple(Fault("transfer", 1000.0 * turn, node=turn % 2) for turn in range(2, 12))
-PLAN = msgspec.structs.replace(calm_plan(0, duration=12_000.0), applications=True, faults=TRANSFERS)
+PLAN = replace(calm_plan(0, duration=12_000.0), applications=True, faults=TRANSFERS)
 """Two members lead in turn, so that late writes reach both a follower and the leader of a later term."""
 
 

@@ -1,8 +1,8 @@
 """Tests the fault `redeliver`, and the plans with many elections that use it."""
 
 from collections import Counter
+from copy import replace
 
-import msgspec
 import pytest
 
 from raftq_k8s.raft.messages import (
@@ -30,7 +30,7 @@ from simulator.simulation import simulate
 
 
 def with_faults(plan: FaultPlan, *faults: Fault) -> FaultPlan:
-    return msgspec.structs.replace(plan, faults=faults)
+    return replace(plan, faults=faults)
 
 
 def without_redelivery(plan: FaultPlan) -> FaultPlan:
@@ -80,7 +80,7 @@ def test_message_arrives_a_second_time_only_in_a_later_term(monkeypatch: pytest.
 def test_only_datagrams_are_redelivered_and_only_during_the_fault(
     stream: bool, duration: float, redelivers: bool
 ) -> None:
-    calm = msgspec.structs.replace(calm_plan(0, duration=4000.0), stream=stream)
+    calm = replace(calm_plan(0, duration=4000.0), stream=stream)
     resignations = [Fault("transfer", at, amount=1.0) for at in (2000.0, 3000.0)]
     result = simulate(with_faults(calm, Fault("redeliver", 0.0, duration, amount=1.0), *resignations))
     assert (result.violation, result.elections) == (None, 3)

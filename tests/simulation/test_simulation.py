@@ -1,6 +1,7 @@
 """Runs simulations with all kinds of faults, from fixed and random seeds. `make soak` runs many more seeds."""
 
 import secrets
+from copy import replace
 from pathlib import Path
 from typing import Any
 
@@ -64,7 +65,7 @@ def test_leader_with_little_space_stays_in_a_pause_or_as_an_agent(resigns: bool,
     faults = [Fault("low-space", 2000.0, 500.0, established_leader(control.cluster).number)]
     if paused:
         faults.append(Fault("pause-cluster", 1500.0, 1200.0))
-    result = simulate(msgspec.structs.replace(calm, faults=tuple(faults), resign_if_disk_full=resigns))
+    result = simulate(replace(calm, faults=tuple(faults), resign_if_disk_full=resigns))
     assert (result.violation, result.elections) == (None, elections)
 
 
@@ -115,7 +116,7 @@ def test_68_slow_disk_election(sync_time: float, idle: bool, limit: float) -> No
     config = RaftConfig(heartbeat=50.0, minimum_election_timeout=250.0, maximum_election_timeout=500.0)
     plan = calm_plan(1, clients=0 if idle else 2)
     latency = (1.0 if idle else sync_time,) * 2
-    cluster = SimulatedCluster(msgspec.structs.replace(plan, configs=(config,) * 3, disk_latency=latency))
+    cluster = SimulatedCluster(replace(plan, configs=(config,) * 3, disk_latency=latency))
 
     cluster.start()
     assert cluster.events.run_until(20_000.0, lambda: established_leader(cluster) is not None)
@@ -131,7 +132,7 @@ def test_first_election_after_a_crash_succeeds_in_slow_network(latency: float, l
     """The followers ask for votes 10 ms apart, so that their requests cross. `latency`: one way, in ms."""
     config = RaftConfig(minimum_election_timeout=1000.0, maximum_election_timeout=2000.0, lease_reads=lease_reads)
     for seed in range(5):
-        plan = msgspec.structs.replace(calm_plan(seed), configs=(config,) * 3, latency=(latency, 1.2 * latency))
+        plan = replace(calm_plan(seed), configs=(config,) * 3, latency=(latency, 1.2 * latency))
         cluster = SimulatedCluster(plan)
         cluster.start()
         assert cluster.events.run_until(20_000.0, lambda cluster=cluster: established_leader(cluster) is not None)
@@ -144,9 +145,7 @@ def test_first_election_after_a_crash_succeeds_in_slow_network(latency: float, l
 def test_crash_of_next_leader_ends_refusals_of_a_voter_with_slow_disk() -> None:
     """The voter's last acknowledgements to the first leader leave when it already follows the second."""
     config = RaftConfig(minimum_election_timeout=1000.0, maximum_election_timeout=2000.0)
-    plan = msgspec.structs.replace(
-        calm_plan(2, size=5, clients=8), configs=(config,) * 5, think_time=5.0, disk_latency=(1.0, 3.0)
-    )
+    plan = replace(calm_plan(2, size=5, clients=8), configs=(config,) * 5, think_time=5.0, disk_latency=(1.0, 3.0))
     cluster = SimulatedCluster(plan)
     cluster.nodes[2].disk.slowdown = 30.0
     cluster.start()

@@ -210,7 +210,7 @@ def _markdown(rows: Sequence[Sequence[str]]) -> str:
     heading, *body = rows
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = heading, ["-" * width for width in widths], *body
-    return "\n".join(f"| {' | '.join(map(str.ljust, line, widths))} |" for line in lines) if body else ""
+    return "\n".join(f"| {' | '.join(map(str.ljust, line, widths, strict=True))} |" for line in lines) if body else ""
 
 
 def _seconds(spread: Spread, digits: int = 1) -> str:

@@ -88,8 +88,8 @@ class RedisWithSentinel(SingleRedis):
     def client(self, timeout_s: float = 1.0) -> redis.Redis:
         """Return a client that asks the Sentinel in the primary's pod last, which is the best case."""
         sentinels = [(self._addresses[pod.name], _SENTINEL_PORT) for pod in reversed(self.settle())]
-        sentinel: Any = redis.Sentinel(sentinels, sentinel_kwargs=limits(timeout_s))
-        client: redis.Redis = sentinel.master_for("main", password=PASSWORD, **limits(timeout_s))
+        monitor: Any = redis.Sentinel(sentinels, sentinel_kwargs=limits(timeout_s))
+        client: redis.Redis = monitor.master_for("main", password=PASSWORD, **limits(timeout_s))
         return client
 
     def reconnect_sentinels(self) -> None:
@@ -113,12 +113,12 @@ class RedisWithSentinel(SingleRedis):
 
     def _primary_known_to(self, address: str) -> str:
         """Return the primary's address. Raises `Unanswered` unless this Sentinel is ready for the next failover."""
-        sentinel: Any = connect(address, _SENTINEL_PORT, password="")
-        with sentinel:
-            primary = sentinel.sentinel_masters()["main"]
-            replicas = sentinel.sentinel_slaves("main")
-            peers = sentinel.sentinel_sentinels("main")
-            is_tilted = sentinel.info("sentinel")["sentinel_tilt"]
+        monitor: Any = connect(address, _SENTINEL_PORT, password="")
+        with monitor:
+            primary = monitor.sentinel_masters()["main"]
+            replicas = monitor.sentinel_slaves("main")
+            peers = monitor.sentinel_sentinels("main")
+            is_tilted = monitor.info("sentinel")["sentinel_tilt"]
         flags = [each["flags"] for each in (primary, *replicas, *peers)]
         roles = {each["role-reported"] for each in replicas}
         if is_tilted or flags != ["master", "slave", "slave", "sentinel", "sentinel"] or roles != {"slave"}:

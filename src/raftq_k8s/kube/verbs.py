@@ -9,7 +9,7 @@ Reads are sent without `resourceVersion`, so the API answers them from its lates
 import copy
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
-from typing import Any, Final, NamedTuple, Self, TypeVar
+from typing import Any, Final, NamedTuple, Self
 
 import msgspec
 
@@ -23,8 +23,6 @@ _MERGE_PATCH: Final = "application/merge-patch+json"
 _APPLY_PATCH: Final = "application/apply-patch+yaml"
 _WRITER: Final = {"fieldManager": "raftq"}
 _DRY_RUN: Final = {"dryRun": "All"}
-
-_Model = TypeVar("_Model")
 
 
 class KubeRequest(NamedTuple):
@@ -43,7 +41,7 @@ class KubeApi(ABC):
         self.namespace = namespace
 
     @abstractmethod
-    async def call(self, request: KubeRequest, decode: Callable[[bytes], _Model]) -> _Model:
+    async def call[Model](self, request: KubeRequest, decode: Callable[[bytes], Model]) -> Model:
         """Send a request, and return the decoded body of a successful response. `decode` may raise `ValueError`."""
 
     def in_namespace(self, namespace: str) -> Self:
@@ -52,24 +50,24 @@ class KubeApi(ABC):
         client.namespace = namespace
         return client
 
-    async def get(self, resource: Resource[_Model], name: str) -> _Model:
+    async def get[Model](self, resource: Resource[Model], name: str) -> Model:
         request = KubeRequest("GET", resource.path(self.namespace, name), accept=_accept(resource))
         return await self.call(request, resource.decode)
 
-    async def find(self, resource: Resource[_Model], name: str) -> _Model | None:
+    async def find[Model](self, resource: Resource[Model], name: str) -> Model | None:
         """Read an object like `get`, but return `None` if it does not exist."""
         try:
             return await self.get(resource, name)
         except KubeNotFound:
             return None
 
-    async def list(self, resource: Resource[_Model], *, labels: str = "", fields: str = "") -> tuple[_Model, ...]:
+    async def list[Model](self, resource: Resource[Model], *, labels: str = "", fields: str = "") -> tuple[Model, ...]:
         """List the objects that match the label selector `labels` and the field selector `fields`."""
         return (await self.list_with_version(resource, labels=labels, fields=fields)).items
 
-    async def list_with_version(
-        self, resource: Resource[_Model], *, labels: str = "", fields: str = ""
-    ) -> ObjectList[_Model]:
+    async def list_with_version[Model](
+        self, resource: Resource[Model], *, labels: str = "", fields: str = ""
+    ) -> ObjectList[Model]:
         """List objects like `list`, together with the resourceVersion from which a watch can start."""
         query = {name: value for name, value in (("labelSelector", labels), ("fieldSelector", fields)) if value}
         request = KubeRequest("GET", resource.path(self.namespace), query or None, accept=_accept(resource, "List"))
@@ -83,37 +81,37 @@ class KubeApi(ABC):
         listed = await self.list_with_version(resource.metadata, fields=f"metadata.name={name}")
         return listed.metadata.resource_version
 
-    async def create(
+    async def create[Model](
         self,
-        resource: Resource[_Model],
+        resource: Resource[Model],
         manifest: Mapping[str, Any],
         *,
         name: str | None = None,
         subresource: str = "",
         dry_run: bool = False,
-    ) -> _Model:
+    ) -> Model:
         """Create an object, or the `subresource` of the object `name`. Raises `KubeConflict` if the object exists."""
         path = resource.path(self.namespace, name, subresource)
         body = msgspec.json.encode(manifest)
         request = KubeRequest("POST", path, _DRY_RUN if dry_run else None, body, _accept(resource))
         return await self.call(request, resource.decode)
 
-    async def patch(
-        self, resource: Resource[_Model], name: str, patch: Mapping[str, Any], *, dry_run: bool = False
-    ) -> _Model:
+    async def patch[Model](
+        self, resource: Resource[Model], name: str, patch: Mapping[str, Any], *, dry_run: bool = False
+    ) -> Model:
         """Apply a merge patch (RFC 7396), and return the new object. `bytes` values are sent as Base64."""
         return await self._write("PATCH", resource, name, patch, _MERGE_PATCH, _WRITER | (_DRY_RUN if dry_run else {}))
 
-    async def apply(self, resource: Resource[_Model], name: str, fields: Mapping[str, Any]) -> _Model:
+    async def apply[Model](self, resource: Resource[Model], name: str, fields: Mapping[str, Any]) -> Model:
         """Create or update an object with a server-side apply of `fields`.
 
         Unlike `create`, a server-side apply can be authorized by a Role that is limited with `resourceNames`.
         """
         return await self._write("PATCH", resource, name, fields, _APPLY_PATCH, _WRITER)
 
-    async def replace(
-        self, resource: Resource[_Model], name: str, manifest: Mapping[str, Any], *, dry_run: bool = False
-    ) -> _Model:
+    async def replace[Model](
+        self, resource: Resource[Model], name: str, manifest: Mapping[str, Any], *, dry_run: bool = False
+    ) -> Model:
         """Replace a whole object. Raises `KubeConflict` if the object has changed since `manifest` was read."""
         query = _WRITER | (_DRY_RUN if dry_run else {})
         return await self._write("PUT", resource, name, manifest, _JSON, query)
@@ -144,18 +142,18 @@ class KubeApi(ABC):
         request = KubeRequest("GET", "/openid/v1/jwks", accept="*/*")
         return await self.call(request, lambda encoded: go_json.decode(encoded, TokenKeys).keys)
 
-    async def _review(self, resource: Resource[_Model], spec: Mapping[str, Any]) -> _Model:
+    async def _review[Model](self, resource: Resource[Model], spec: Mapping[str, Any]) -> Model:
         return await self.create(resource, {"apiVersion": resource.api_version, "kind": resource.kind, "spec": spec})
 
-    async def _write(
+    async def _write[Model](
         self,
         method: str,
-        resource: Resource[_Model],
+        resource: Resource[Model],
         name: str,
         content: Mapping[str, Any],
         content_type: str,
         query: Mapping[str, str],
-    ) -> _Model:
+    ) -> Model:
         path = resource.path(self.namespace, name)
         body = msgspec.json.encode(content)
         return await self.call(KubeRequest(method, path, query, body, _accept(resource), content_type), resource.decode)

@@ -1,5 +1,6 @@
 """Configuration of a node: the public `RaftqOptions`, and the Raft settings and size limits derived from them."""
 
+from copy import replace
 from typing import Annotated, Protocol
 
 import msgspec
@@ -148,7 +149,7 @@ def event_bus_limits(options: RaftqOptions) -> TransportLimits:
     with the cluster configuration.
     """
     available = options.max_message_bytes - _ENVELOPE_BYTES
-    raft = msgspec.structs.replace(
+    raft = replace(
         _raft_config(options), max_append_bytes=available // 4, max_inflight=1, max_chunk_bytes=available // 2
     )
     return TransportLimits(raft, available // 4 * 3)

@@ -7,6 +7,7 @@ measured from the last contact with the old leader to the first contact with the
 
 from collections import deque
 from collections.abc import Callable, Collection
+from copy import replace
 
 import msgspec
 
@@ -116,9 +117,7 @@ class FailoverHistory:
 
     def recent(self, now: Instant, time_s: float) -> tuple[Failover, ...]:
         """Return the latest failovers, newest last. `time_s` is the current time in seconds since the epoch."""
-        return tuple(
-            msgspec.structs.replace(failover, at=time_s - (now - failover.at) / 1000.0) for failover in self._failovers
-        )
+        return tuple(replace(failover, at=time_s - (now - failover.at) / 1000.0) for failover in self._failovers)
 
     def message_received(self, message: Message, leadership: LeadershipState, now: Instant) -> None:
         """Record what a Raft message shows: that the leader is alive, or that a leadership transfer has begun.

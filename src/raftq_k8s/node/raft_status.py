@@ -1,8 +1,7 @@
 """Reads the status of a node and of its cluster's members from the Raft core."""
 
 from collections.abc import Callable
-
-import msgspec
+from copy import replace
 
 from raftq_k8s.node.peers import KnownPeers
 from raftq_k8s.node.status import MemberStatus, NodeStatus, RaftRole, time_left
@@ -19,7 +18,7 @@ def with_raft_state(
     state = consensus.state
     is_leader = status.role is RaftRole.LEADER
     voters = state.configuration.voters
-    return msgspec.structs.replace(
+    return replace(
         status,
         quorum_left_ms=time_left(consensus.quorum_until if is_leader else None, now),
         lease_left_ms=time_left(consensus.lease_until if is_leader else None, now),
@@ -66,7 +65,7 @@ def member_statuses(
         silence = now - follower.last_heard_at
         has_responded = follower.match_index > NO_INDEX or follower.round_trip is not None
         is_responding = status.connected and silence <= state.config.maximum_election_timeout
-        return msgspec.structs.replace(
+        return replace(
             status,
             match_index=follower.match_index,
             lag=last_index - follower.match_index if has_responded else None,

@@ -1,6 +1,7 @@
 """Defines a node's status structures. Also builds its log messages about leadership, members and disks."""
 
 from collections.abc import Mapping, Sequence
+from copy import replace
 from typing import Final
 
 import msgspec
@@ -98,7 +99,7 @@ def merge_failovers(histories: Mapping[MemberId, Sequence[Failover]]) -> tuple[F
                 best[failover.term] = knowledge, failover
     chosen = (best[term][1] for term in sorted(best)[-MAX_FAILOVERS:])
     pairs = ((each, explained.get(each.term, each)) for each in chosen)
-    return tuple(msgspec.structs.replace(each, cause=why.cause, closed_port=why.closed_port) for each, why in pairs)
+    return tuple(replace(each, cause=why.cause, closed_port=why.closed_port) for each, why in pairs)
 
 
 MAX_TIME_LEFT: Milliseconds = 3_600_000.0

@@ -17,11 +17,10 @@ import sqlite3
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
+from copy import replace
 from pathlib import Path
 from typing import NoReturn
 from zlib import crc32
-
-from msgspec.structs import replace
 
 from raftq_k8s.raft.messages import Entry
 from raftq_k8s.raft.persistence import KnownProcess, Restored, Write

@@ -53,7 +53,7 @@ async def _run(client: socket.socket) -> None:
         request, streams, _, _ = await asyncio.to_thread(socket.recv_fds, client, _REQUEST_BYTES, 3)
         arguments, env, cwd = json.loads(request)
         command = [sys.executable, "-m", "raftq_k8s.cli.main", *arguments]
-        stdin, stdout, stderr = map(os.fdopen, streams, ("rb", "wb", "wb"))
+        stdin, stdout, stderr = map(os.fdopen, streams, ("rb", "wb", "wb"), strict=True)
         with stdin, stdout, stderr:
             process = local_cluster.start_process(
                 command, stdin=stdin, stdout=stdout, stderr=stderr, env=env, cwd=Path(cwd)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from copy import replace
 
 import msgspec
 
@@ -43,7 +44,7 @@ class LocalWorkload:
         """The pods have different ports, so each has a slice."""
         ports = (EndpointPort("http", self._ports[name]),)
         listed = pod(name, ports=ports, serving=name in self._programs)
-        found = slice_of("orders", msgspec.structs.replace(listed, addresses={"IPv4": address}), name=name, ports=ports)
+        found = slice_of("orders", replace(listed, addresses={"IPv4": address}), name=name, ports=ports)
         self._kube.slices[name] = msgspec.to_builtins(found)
 
     async def crash_in_turn(self) -> None:

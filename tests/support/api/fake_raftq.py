@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from copy import replace
 from types import SimpleNamespace
 from typing import Any, ClassVar
 
-import msgspec
 from aiohttp import ClientResponse
 
 from raftq_k8s.api.agent import Diagnostics, OperationRefused
@@ -100,7 +100,7 @@ class FakeRaftq:
         self.histograms.election.observe(0.25)
 
     def set_status(self, **changes: object) -> None:
-        self._status = msgspec.structs.replace(self._status, **changes)
+        self._status = replace(self._status, **changes)
         self.wake()
 
     def status(self) -> NodeStatus:
@@ -271,7 +271,7 @@ class FakeApplicationController:
         if self.error is not None:
             raise self.error
         self.calls.append(report)
-        self._state = msgspec.structs.replace(self._state, state=report.state or self._state.state)
+        self._state = replace(self._state, state=report.state or self._state.state)
         return self._state
 
     @asynccontextmanager
@@ -388,7 +388,7 @@ class FakeServiceController:
         spares = self._status.spares
         if not spares or pod not in (None, *spares):
             raise InvalidService(f"{pod or 'no other pod'} cannot take over; ready pods: {', '.join(spares) or 'none'}")
-        self._status = msgspec.structs.replace(self._status, leader=pod or spares[0], spares=())
+        self._status = replace(self._status, leader=pod or spares[0], spares=())
         return pod or spares[0]
 
 

@@ -1,6 +1,6 @@
 """Cluster views and EndpointSlices for the tests of `raftq doctor`."""
 
-from msgspec.structs import replace
+from copy import replace
 
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints

@@ -1,9 +1,8 @@
 """A node and an application whose roles a test decides."""
 
 import asyncio
+from copy import replace
 from types import SimpleNamespace
-
-import msgspec
 
 from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap
 from raftq_k8s.node.errors import NoLeader, NotStarted
@@ -65,7 +64,7 @@ class FakeNode:
         await self.follow(self._leadership.term)
 
     def status(self):
-        return msgspec.structs.replace(
+        return replace(
             UNSTARTED,
             cluster=self.cluster,
             voters=VOTERS,

@@ -1,6 +1,6 @@
 """The pods and the members in the models of the leader label. The members run the real `LabelState`."""
 
-import msgspec
+from copy import replace
 
 from raftq_k8s.controllers.pod_model import LEADER, LeaderAnnotations, ObservedPod
 from raftq_k8s.controllers.routing.label_rules import LabelState, OwnPod
@@ -25,7 +25,7 @@ class Api:
         self._store(self.pods[name])
 
     def _store(self, pod):
-        self.pods[pod.name] = msgspec.structs.replace(pod, resource_version=self._next())
+        self.pods[pod.name] = replace(pod, resource_version=self._next())
         return self.pods[pod.name]
 
     def carry_out(self, write):
@@ -35,7 +35,7 @@ class Api:
             return 404
         if (write.uid, write.resource_version) != (pod.uid, pod.resource_version):
             return 409
-        after = msgspec.structs.replace(pod, role=write.role, annotations=write.annotations or pod.annotations)
+        after = replace(pod, role=write.role, annotations=write.annotations or pod.annotations)
         return pod if after == pod else self._store(after)
 
     def labelled(self):

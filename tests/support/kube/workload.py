@@ -1,6 +1,6 @@
 """Pods of a workload as Kubernetes lists them, for tests."""
 
-import msgspec
+from copy import replace
 
 from raftq_k8s.features.leader_services.candidates import CandidatePod
 from raftq_k8s.kube.objects import (
@@ -45,6 +45,4 @@ def service(name, ports=("http",), *, leader_of=None, follow=None, **spec):
     annotations = {"raftq.io/follow": follow} if follow else {}
     selector = {"raftq.io/direct": "written-by-the-leader"} if leader_of else {"app": name}
     described = ServiceSpec(selector=selector, ports=tuple(map(ServicePort, ports)))
-    return Service(
-        ObjectMeta(name, f"uid-{name}", "1", labels, annotations), msgspec.structs.replace(described, **spec)
-    )
+    return Service(ObjectMeta(name, f"uid-{name}", "1", labels, annotations), replace(described, **spec))

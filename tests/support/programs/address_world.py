@@ -5,12 +5,10 @@
 leads to the first cluster, and fails while that cluster is stopped. Time passes in ticks of half a lease.
 """
 
-from copy import copy
+from copy import copy, replace
 from functools import cache
 from itertools import count
 from typing import NamedTuple
-
-import msgspec
 
 from raftq_k8s.features.lease import RaftView
 from raftq_k8s.features.singletons.coordinator import (
@@ -268,5 +266,5 @@ class World:
             if end is not None:
                 table.apply(Index(1), end.command)
         # With one candidate waiting at a time, it does not matter where the program last ran.
-        election = msgspec.structs.replace(coordinator.elections[NAME], last_pod=None)
+        election = replace(coordinator.elections[NAME], last_pod=None)
         return Cluster(table.snapshot(), coordinator.leadership, election), tuple(answer.items())

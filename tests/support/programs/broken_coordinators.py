@@ -1,6 +1,6 @@
 """Variants of `ElectionCoordinator` methods that break a rule. The histories must then find two programs at once."""
 
-import msgspec
+from copy import replace
 
 from raftq_k8s.features.singletons.coordinator import ElectionCoordinator
 from raftq_k8s.raft.types import NEVER
@@ -9,7 +9,7 @@ _change, _end, _observe = ElectionCoordinator._change, ElectionCoordinator.end, 
 
 
 def changed(value, **fields):
-    return msgspec.structs.replace(value, **fields)
+    return replace(value, **fields)
 
 
 def forgets_its_renewals(coordinator, name, **changes):

@@ -1,6 +1,6 @@
 """A member with the real election coordinator, and candidates for it."""
 
-import msgspec
+from copy import replace
 
 from raftq_k8s.features.lease import RaftView
 from raftq_k8s.features.singletons.coordinator import ElectionCoordinator, Grant, Renewed, SingletonCandidate
@@ -31,7 +31,7 @@ class Member:
         return self
 
     def at(self, now):
-        self.raft = msgspec.structs.replace(self.raft, now=now, quorum_until=now + REFUSAL)
+        self.raft = replace(self.raft, now=now, quorum_until=now + REFUSAL)
         return self
 
     def join(self, candidate, election=ORDERS):
@@ -42,7 +42,7 @@ class Member:
 
     def commit(self, proposal):
         self.table.apply(Index(1), proposal.command)
-        self.raft = msgspec.structs.replace(self.raft, latest_start=Term(self.table.latest_term))
+        self.raft = replace(self.raft, latest_start=Term(self.table.latest_term))
         self.coordinator.settled(proposal.command.election, proposal)
 
     def start(self, candidate=ANNA, election=ORDERS):

@@ -2,8 +2,8 @@
 
 import asyncio
 import os
+from copy import replace
 
-import msgspec
 import pytest
 
 from raftq_k8s.agent import failover_log
@@ -34,7 +34,7 @@ class Node(FakeNode):
         return self.seen
 
     def status(self):
-        return msgspec.structs.replace(super().status(), volume_full=self.volume_full)
+        return replace(super().status(), volume_full=self.volume_full)
 
 
 @pytest.fixture
@@ -64,7 +64,7 @@ async def test_failovers_outlive_the_process(keep):
 
 async def test_cause_from_a_newer_version_is_read_kept_and_shown(keep, tmp_path):
     """A new cause needs no new format only as long as this holds."""
-    newer = msgspec.structs.replace(ELECTED, reason="transfer", cause="newer")
+    newer = replace(ELECTED, reason="transfer", cause="newer")
     (tmp_path / FILE).write_bytes(encode(Remembered("c", (newer,))))
     read, _ = await keep(Node(SEEN_AFTER_A_RESTART), TRANSFERRED)
     assert describe_change(read) == "handover: newer"

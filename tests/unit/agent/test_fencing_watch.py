@@ -1,12 +1,12 @@
 """A fenced member records that on its volume, restarts when it may, and says what it waits for until then."""
 
 import asyncio
+from copy import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
 from unittest.mock import Mock
 
-import msgspec
 import pytest
 
 from raftq_k8s.agent.fencing_watch import FencingWatch
@@ -39,7 +39,7 @@ class FakeNode:
 
     def status(self) -> NodeStatus:
         self.polls += 1
-        return msgspec.structs.replace(
+        return replace(
             UNSTARTED,
             member=ME,
             cluster=HERE,

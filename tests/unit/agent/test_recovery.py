@@ -2,11 +2,11 @@
 
 from collections.abc import Callable
 from contextlib import closing
+from copy import replace
 from pathlib import Path
 from typing import cast
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.agent import recovery
 from raftq_k8s.agent.process import RecentLog, RestartWork

@@ -1,10 +1,10 @@
 """Shutdown steps with a fake node."""
 
 import asyncio
+from copy import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-import msgspec
 import pytest
 
 from raftq_k8s.agent.shutdown import Shutdown, ShutdownTimeouts, is_needed_for_quorum, must_delay_exit
@@ -17,7 +17,7 @@ LONG = ShutdownTimeouts(quorum=5.0, transfer=5.0, route=5.0, settle=5.0)
 
 
 def seen_by_a(*connected, voters=("a", "b", "c")):
-    return msgspec.structs.replace(UNSTARTED, member="a", voters=voters, connected=connected)
+    return replace(UNSTARTED, member="a", voters=voters, connected=connected)
 
 
 class FakeNode:
@@ -34,7 +34,7 @@ class FakeNode:
         """Whether the Services route to the successor, at each question."""
 
     def status(self):
-        return msgspec.structs.replace(seen_by_a(*self.connected), leader=self.leader)
+        return replace(seen_by_a(*self.connected), leader=self.leader)
 
     def set_eligible(self, eligible):
         self.calls.append(f"eligible: {eligible}")
@@ -236,7 +236,7 @@ def test_just_enough_terminating_voters_delay_their_exit(voters, terminating, di
         return tuple(f"raftq-{ordinal}" for ordinal in ordinals)
 
     status = seen_by_a(*names(set(range(voters)) - disconnected), voters=names(range(voters)))
-    views = [msgspec.structs.replace(status, member=name) for name in names(terminating - disconnected)]
+    views = [replace(status, member=name) for name in names(terminating - disconnected)]
     assert {view.member for view in views if must_delay_exit(view, names(terminating))} == set(names(waiting))
 
 

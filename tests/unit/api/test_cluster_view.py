@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from copy import replace
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -125,7 +126,7 @@ def test_label_is_that_of_the_pod_as_the_leader_sees_it(
 def test_watch_corrects_the_outdated_labels_of_a_follower_while_the_leader_is_silent() -> None:
     """A former leader has last listed the pods between the removal of its label and the successor's write."""
     former = answer(ME, RaftRole.FOLLOWER, 8, OTHER, label=LabelReport(labelled_leaders=0, leaders=()))
-    status = msgspec.structs.replace(former.status, health=HealthReport(leader_endpoints=(OTHER,)))
+    status = replace(former.status, health=HealthReport(leader_endpoints=(OTHER,)))
     view = view_of(former._replace(status=status), raftq_1="it has not responded yet")
     assert view.label == LabelReport(labelled_leaders=1, leaders=(OTHER,))
 
@@ -137,7 +138,7 @@ def test_new_leader_has_time_to_replace_its_predecessor_in_the_direct_route(
     leading = answer(ME, RaftRole.LEADER, 8, ME)
     health = HealthReport(leader_endpoints=(ME,), direct_route=DirectRouteReport("direct", 1, other_pods=(OTHER,)))
     elected = Failover(1e9 - leader_for_s, OTHER, ME, Term(8), "transfer", 5.0)
-    view = view_of(leading._replace(status=msgspec.structs.replace(leading.status, health=health), failovers=[elected]))
+    view = view_of(leading._replace(status=replace(leading.status, health=health), failovers=[elected]))
     assert (view.has_problem(DIRECT_ROUTE), judge_traffic(view).state is TrafficState.DOWN) == (is_broken, is_broken)
 
 
@@ -155,14 +156,14 @@ def test_first_leader_after_a_restart_is_no_failover() -> None:
     [(None, {"raftq_2": "timed out"}, "away", 0), (None, {}, "follower", 1), (0.4, {"raftq_2": "401"}, "follower", 1)],
 )
 def test_connected_member_is_away_if_it_responds_neither_to_the_leader_nor_over_http(rtt_ms, problems, role, tolerates):
-    third = msgspec.structs.replace(member(THIRD), rtt_ms=rtt_ms, last_seen_ms=2500.0)
+    third = replace(member(THIRD), rtt_ms=rtt_ms, last_seen_ms=2500.0)
     leading = answer(ME, RaftRole.LEADER, 8, ME)._replace(members=[member(ME), member(OTHER), third])
     view = view_of(leading, answer(THIRD, RaftRole.FOLLOWER, 8, ME), **problems)
     assert (roles(view)[THIRD], view.tolerates) == (role, tolerates)
 
 
 def test_member_without_http_is_not_away_while_its_first_heartbeat_is_under_way():
-    third = msgspec.structs.replace(member(THIRD), rtt_ms=None, last_seen_ms=3.0)
+    third = replace(member(THIRD), rtt_ms=None, last_seen_ms=3.0)
     leading = answer(ME, RaftRole.LEADER, 8, ME)._replace(members=[member(ME), member(OTHER), third])
     assert view_of(leading, raftq_2="refused").tolerates == 1
 

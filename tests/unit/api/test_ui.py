@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from copy import replace
 from pathlib import Path
 
 import msgspec
@@ -162,7 +163,7 @@ async def test_members_are_asked_with_the_token_of_each_page_while_it_is_valid(
     collect = Collector.collect
 
     async def name_the_token(self: Collector, wait_s: float, credentials: Credentials) -> ClusterView:
-        return msgspec.structs.replace(await collect(self, wait_s, credentials), paused=credentials.authorization)
+        return replace(await collect(self, wait_s, credentials), paused=credentials.authorization)
 
     monkeypatch.setattr(Collector, "collect", name_the_token)
     (tmp_path / "token").write_text("new\nold")

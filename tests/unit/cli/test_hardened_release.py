@@ -6,10 +6,10 @@ import re
 import tarfile
 import threading
 from base64 import b64encode
+from copy import replace
 from types import SimpleNamespace
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts

@@ -3,6 +3,7 @@
 import io
 import json
 from collections.abc import Callable
+from copy import replace
 
 import msgspec
 import pytest
@@ -68,7 +69,7 @@ async def test_watched_failovers_are_printed_once_and_at_once(capsys: pytest.Cap
 
 @pytest.mark.parametrize("cause", TransferCause)
 def test_transfer_is_described_by_its_cause_in_80_columns(cause: str) -> None:
-    _, row = lines(HistoryTable([msgspec.structs.replace(MOVED, cause=cause)]), 80)
+    _, row = lines(HistoryTable([replace(MOVED, cause=cause)]), 80)
     assert row.endswith(CHANGE_REASONS[cause].text)
 
 
@@ -77,7 +78,7 @@ class LateCause(LateServer):
 
     async def watch_leader(self):  # type: ignore[no-untyped-def]
         # One fetch sends two requests, so the cause arrives only with the second fetch.
-        self.failovers, self.later = [MOVED], [MOVED, msgspec.structs.replace(MOVED, cause="requested")]
+        self.failovers, self.later = [MOVED], [MOVED, replace(MOVED, cause="requested")]
         yield LeaderInfo("raftq-2", None, 3)
 
 

@@ -2,11 +2,11 @@
 
 import io
 import re
+from copy import replace
 from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
-from msgspec.structs import replace
 from rich.console import Console
 
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize

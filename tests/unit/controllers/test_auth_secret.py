@@ -6,9 +6,9 @@ import tarfile
 from base64 import b64decode
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
+from copy import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from raftq_k8s.controllers.auth_copies import COPIES
@@ -197,7 +197,7 @@ async def test_database_without_copies_leaves_an_emptied_secret_to_members_with_
 
 async def test_short_wait_applies_only_if_no_cluster_is_running(api: FakeKubeApi, tmp_path: Path) -> None:
     api.create("raftq-1", term=7)
-    member = Member(api, tmp_path, msgspec.structs.replace(FAST, joint_start=0.0))
+    member = Member(api, tmp_path, replace(FAST, joint_start=0.0))
     (member.data / DATABASE_FILE).touch()
     task = asyncio.create_task(member.obtain())
     await api.until(lambda: len(api.requests) > 4 or task.done())
@@ -426,7 +426,7 @@ async def test_another_path_to_the_data_directory_keeps_the_copies(api: FakeKube
 
 
 async def test_members_that_all_lost_their_copies_agree_on_new_values(api: FakeKubeApi, tmp_path: Path) -> None:
-    members = [Member(api, tmp_path / name, msgspec.structs.replace(FAST, joint_start=0.02)) for name in "abc"]
+    members = [Member(api, tmp_path / name, replace(FAST, joint_start=0.02)) for name in "abc"]
     for member in members:
         (member.data / DATABASE_FILE).touch()
     assert await asyncio.gather(*(member.obtain() for member in members)) == 3 * [written(api)]

@@ -7,9 +7,9 @@ import ssl
 from base64 import b64decode
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
+from copy import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -60,7 +60,7 @@ class Member:
             PodSet("raftq", "app=raftq"),
             self.mount,
             self.data,
-            msgspec.structs.replace(FAST, **timings),
+            replace(FAST, **timings),
             copies=copies,
             server_names=[name],
             member=self.name,

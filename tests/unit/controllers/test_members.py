@@ -2,8 +2,8 @@
 
 import asyncio
 import contextlib
+from copy import replace
 
-import msgspec
 import pytest
 
 from raftq_k8s.controllers.members import MemberController, MemberTimings, is_scaled_away
@@ -14,7 +14,7 @@ from tests.support.kube.logged import logged
 from tests.support.kube.operators import context_of_fakes
 
 FAST = MemberTimings(check=0.02, retry=0.01, complete=0.5)
-PATIENT = msgspec.structs.replace(FAST, complete=60.0)
+PATIENT = replace(FAST, complete=60.0)
 
 
 class FakeNode:
@@ -32,9 +32,7 @@ class FakeNode:
         self.members = self
 
     def status(self):
-        return msgspec.structs.replace(
-            UNSTARTED, cluster=self.cluster, quorum_left_ms=self.quorum_left_ms, fenced=self.fenced
-        )
+        return replace(UNSTARTED, cluster=self.cluster, quorum_left_ms=self.quorum_left_ms, fenced=self.fenced)
 
     def statuses(self):
         return tuple(

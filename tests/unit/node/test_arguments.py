@@ -5,6 +5,7 @@ import inspect
 import math
 import random
 from contextlib import suppress
+from copy import replace
 from datetime import timedelta
 from fractions import Fraction
 from functools import wraps
@@ -91,7 +92,7 @@ def with_wrong_part(value):
 
     if isinstance(value, msgspec.Struct):
         for field, part in msgspec.structs.asdict(value).items():
-            yield from (msgspec.structs.replace(value, **{field: each}) for each in replacements(part))
+            yield from (replace(value, **{field: each}) for each in replacements(part))
     elif isinstance(value, dict):
         for key, part in value.items():
             yield from (value | {key: each} for each in replacements(part))

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable
+from copy import replace
 
 import msgspec
 import pytest
@@ -77,13 +78,11 @@ def test_latest_process_of_a_name_is_accepted_after_bootstrap() -> None:
     """On another volume the generation starts at 1 again. On the same volume the later process counts."""
     cluster = DriverCluster("a", "b", bootstrapped=False, disks_complete=False)
     bootstrap_node = cluster["a"]
-    wiped = msgspec.structs.replace(cluster["b"].driver.identity, member=member("z"))
-    former = msgspec.structs.replace(wiped, incarnation=Incarnation("lost"), generation=Generation(57))
-    late = msgspec.structs.replace(wiped, generation=Generation(0), boot=BootId("late"))
+    wiped = replace(cluster["b"].driver.identity, member=member("z"))
+    former = replace(wiped, incarnation=Incarnation("lost"), generation=Generation(57))
+    late = replace(wiped, generation=Generation(0), boot=BootId("late"))
     for process in (former, wiped, late):
-        bootstrap_node.driver.handshake(
-            msgspec.structs.replace(cluster["b"].driver.hello(), identity=process), cluster.now
-        )
+        bootstrap_node.driver.handshake(replace(cluster["b"].driver.hello(), identity=process), cluster.now)
     bootstrap_node.disk_completes = True
     cluster.settle()
     for process, unheard in ((former, 1), (wiped, 1), (late, 2)):
@@ -124,7 +123,7 @@ def test_first_term_is_above_terms_observed_before_bootstrap() -> None:
 
 def test_messages_without_a_handshake_are_ignored() -> None:
     cluster = DriverCluster(*ABC)
-    stranger = msgspec.structs.replace(cluster["b"].driver.identity, boot=BootId("another"))
+    stranger = replace(cluster["b"].driver.identity, boot=BootId("another"))
     leaderless = cluster["a"].driver.leadership
     vote = VoteRequest(stranger.member, cluster["a"].name, Term(9), stranger.incarnation, Index(9), Term(9), False)
     cluster["a"].driver.receive(stranger, [vote], cluster.now)
@@ -139,8 +138,8 @@ def test_lost_unknown_peers_are_forgotten() -> None:
     known = set(driver._peers._boots), set(driver._peers._http_addresses)
     for number in range(5):
         name = member(f"stranger-{number}")
-        who = msgspec.structs.replace(driver.identity, cluster=None, member=name)
-        driver.handshake(msgspec.structs.replace(driver.hello(), identity=who), cluster.now)
+        who = replace(driver.identity, cluster=None, member=name)
+        driver.handshake(replace(driver.hello(), identity=who), cluster.now)
         cluster.settle()
         assert name in driver._peers._boots
         driver.peer_lost(name, cluster.now)
@@ -221,7 +220,7 @@ def test_installed_snapshot_replaces_entries_to_apply() -> None:
     driver = cluster["a"].driver
     driver._to_apply = (Entry(Index(2), Term(1), EntryKind.COMMAND, encode(PutKey("k", b"1"))),)
     mark = SnapshotMetadata(Index(9), Term(1), Membership(()), 100, 0)
-    driver._take_output(msgspec.structs.replace(NO_OUTPUT, install_snapshot=mark), Actions(), cluster.now)
+    driver._take_output(replace(NO_OUTPUT, install_snapshot=mark), Actions(), cluster.now)
     assert driver._to_apply == ()
 
 
@@ -379,7 +378,7 @@ def test_join_response_without_a_handshake_is_ignored() -> None:
     )
     other = cluster.others(leader)[0]
     d.driver.receive(cluster[other].driver.identity, [granted], cluster.now)
-    stranger = msgspec.structs.replace(cluster[leader].driver.identity, boot=BootId("another"))
+    stranger = replace(cluster[leader].driver.identity, boot=BootId("another"))
     d.driver.receive(stranger, [granted], cluster.now)
     cluster.settle()
     assert d.driver.identity.cluster is None
@@ -474,7 +473,7 @@ def test_58_hello_describes_the_volume() -> None:
 def test_63_hello_contains_the_supported_versions() -> None:
     plain = DriverCluster("a")["a"].driver.hello()
     assert (plain.protocol_min, plain.protocol_max) == (1, 5)
-    config = msgspec.structs.replace(RaftConfig(), supported_versions=type(RaftConfig().supported_versions)(2, 3))
+    config = replace(RaftConfig(), supported_versions=type(RaftConfig().supported_versions)(2, 3))
     later = DriverCluster("a", config=config)["a"].driver.hello()
     assert (later.protocol_min, later.protocol_max) == (2, 3)
 
@@ -507,16 +506,13 @@ def test_61_newer_volume_under_a_name_is_remembered() -> None:
     lost = cluster.others(leader)[0]
     old = cluster[lost].driver.hello()
     cluster[leader].driver.handshake(
-        msgspec.structs.replace(
-            old, identity=msgspec.structs.replace(old.identity, generation=Generation(9), boot=BootId("later"))
-        ),
-        cluster.now,
+        replace(old, identity=replace(old.identity, generation=Generation(9), boot=BootId("later"))), cluster.now
     )
     cluster.settle()
     cluster[leader].driver._phase.peer_lost(MemberId(lost), cluster.now)  # type: ignore[union-attr]
-    blank = msgspec.structs.replace(
+    blank = replace(
         old,
-        identity=msgspec.structs.replace(old.identity, cluster=None, incarnation=Incarnation("new"), boot=BootId("n")),
+        identity=replace(old.identity, cluster=None, incarnation=Incarnation("new"), boot=BootId("n")),
         bootstrap_record=None,
         http_address="elsewhere:80",
     )
@@ -531,9 +527,9 @@ def test_61_unfinished_handshake_blocks_no_newer_volume() -> None:
     leader = cluster.elect()
     gone = cluster.others(leader)[0]
     old = cluster[gone].driver.hello()
-    blank = msgspec.structs.replace(
+    blank = replace(
         old,
-        identity=msgspec.structs.replace(old.identity, cluster=None, incarnation=Incarnation("new"), boot=BootId("n")),
+        identity=replace(old.identity, cluster=None, incarnation=Incarnation("new"), boot=BootId("n")),
         bootstrap_record=None,
     )
     assert handshake_result(cluster, leader, blank) == "name-conflict"

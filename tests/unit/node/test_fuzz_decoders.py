@@ -3,6 +3,7 @@
 import json
 import zlib
 from collections.abc import Callable
+from copy import replace
 from functools import cache
 from io import BytesIO
 from pathlib import Path
@@ -163,7 +164,7 @@ def test_snapshot_is_restored_or_damaged(data: bytes, chunk_bytes: int) -> None:
 
 @cache
 def on_the_bus() -> list[tuple[RaftEvent, dict[str, object]]]:
-    judged = msgspec.structs.replace(IDENTITY, member=B)
+    judged = replace(IDENTITY, member=B)
     results = (HandshakeResponse(HELLO, judged, None), HandshakeResponse(HELLO, judged, Rejection("kind", "reason")))
     spoken = (*MESSAGES, HandshakeRequest(HELLO), *results)
     return [codec.encode(IDENTITY, each, Term(1), RaftNode(B, 1), 100.0) for each in spoken]  # type: ignore[arg-type]
@@ -267,8 +268,8 @@ def _as_trace(payloads: list[bytes]) -> bytes:
 def test_trace_with_an_invalid_start_is_unreadable(tmp_path: Path) -> None:
     started = TraceReader(BytesIO(a_trace(tmp_path))).start
     assert started.config.restored.bootstrap_record is not None
-    nobodys = msgspec.structs.replace(started.config.restored.bootstrap_record, members=())
-    restored = msgspec.structs.replace(started.config.restored, bootstrap_record=nobodys)
-    changed = msgspec.structs.replace(started, config=msgspec.structs.replace(started.config, restored=restored))
+    nobodys = replace(started.config.restored.bootstrap_record, members=())
+    restored = replace(started.config.restored, bootstrap_record=nobodys)
+    changed = replace(started, config=replace(started.config, restored=restored))
     with pytest.raises(TraceUnreadable, match="no node can start"):
         TraceReplay(TraceReader(BytesIO(_as_trace(encoded(changed)))))

@@ -1,8 +1,7 @@
 """What a node remembers of processes that tried a handshake."""
 
 from collections.abc import Callable
-
-from msgspec.structs import replace
+from copy import replace
 
 from raftq_k8s.node.peers import MAX_UNKNOWN_PEERS, KnownPeers
 from raftq_k8s.raft.membership import Hello, Identity, Rejection

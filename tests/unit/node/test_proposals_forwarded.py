@@ -1,6 +1,7 @@
 """Commands that a follower forwards to the leader."""
 
-import msgspec
+from copy import replace
+
 import pytest
 
 from raftq_k8s.node import proposals
@@ -137,9 +138,9 @@ def test_new_process_of_a_peer_may_use_lower_request_ids(monkeypatch: pytest.Mon
     leader = cluster[cluster.elect()]
     last = leader.driver.status(cluster.now).last_index
     for boot, tickets in (("before", (107, 108, 109, 110)), ("after", (7, 8, 9))):
-        former = msgspec.structs.replace(leader.driver.identity, member=member("d"), boot=BootId(boot))
-        former = msgspec.structs.replace(former, incarnation=Incarnation(boot))
-        leader.driver.handshake(msgspec.structs.replace(leader.driver.hello(), identity=former), cluster.now)
+        former = replace(leader.driver.identity, member=member("d"), boot=BootId(boot))
+        former = replace(former, incarnation=Incarnation(boot))
+        leader.driver.handshake(replace(leader.driver.hello(), identity=former), cluster.now)
         cluster.settle()
         for ticket in tickets:
             leader.driver.receive(former, [ForwardRequest(member("d"), leader.name, ticket, RED)], cluster.now)
@@ -157,8 +158,8 @@ def test_forward_is_not_sent_to_a_replacing_process() -> None:
     token = cluster.submit(follower.name, RED)
     assert token not in follower.resolved
     identity = leader.driver.identity
-    again = msgspec.structs.replace(identity, generation=Generation(identity.generation + 1), boot=BootId("again"))
-    hello = msgspec.structs.replace(leader.driver.hello(), identity=again)
+    again = replace(identity, generation=Generation(identity.generation + 1), boot=BootId("again"))
+    hello = replace(leader.driver.hello(), identity=again)
     follower.driver.handshake(hello, cluster.now)
     cluster.settle()
     assert follower.resolved[token] == ProposalUnknown()

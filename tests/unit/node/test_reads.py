@@ -1,6 +1,7 @@
 """Linearizable reads and lease reads."""
 
-import msgspec
+from copy import replace
+
 import pytest
 
 from raftq_k8s.node import reads as read_queue
@@ -57,7 +58,7 @@ def test_confirmed_read_waits_until_its_index_is_applied() -> None:
     for token in Token(1), Token(2):
         reads.add(token, 1_000.0)
     confirmed = ConfirmedRead(ReadContext(1), Index(7)), ConfirmedRead(ReadContext(2), Index(5))
-    reads.handle_output(msgspec.structs.replace(NO_OUTPUT, reads=confirmed), 0.0)
+    reads.handle_output(replace(NO_OUTPUT, reads=confirmed), 0.0)
     resolved = []
     for index in map(Index, (4, 5, 6, 9)):
         reads.applied(index)

@@ -1,8 +1,8 @@
 """When a member leads for sure, and when it serves as the leader."""
 
+from copy import replace
 from types import SimpleNamespace
 
-import msgspec
 import pytest
 
 from raftq_k8s.node.errors import NotStarted
@@ -10,7 +10,7 @@ from raftq_k8s.node.serving_role import Leading, NotLeading, leads_for_sure, ser
 from raftq_k8s.node.status import UNSTARTED
 from raftq_k8s.raft.output import LeadershipState
 
-LEADS = msgspec.structs.replace(UNSTARTED, cluster="c", voters=("a", "b"), established=True, quorum_left_ms=900.0)
+LEADS = replace(UNSTARTED, cluster="c", voters=("a", "b"), established=True, quorum_left_ms=900.0)
 
 
 def role(status, promoted_in=7):
@@ -29,7 +29,7 @@ def test_leader_serves_when_its_application_is_promoted():
 
 @pytest.mark.parametrize("doubt", [{"established": False}, {"quorum_left_ms": 0.0}], ids=str)
 def test_leader_that_may_have_been_replaced_does_not_lead_for_sure(doubt):
-    status = msgspec.structs.replace(LEADS, **doubt)
+    status = replace(LEADS, **doubt)
     assert not leads_for_sure(status)
     assert role(status) == NotLeading()
 

@@ -1,7 +1,8 @@
 """Snapshots: taking, restoring and installing them while the driver continues to work."""
 
+from copy import replace
+
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.node.actions import LoadStateChunk, SnapshotReceipt
 from raftq_k8s.node.snapshots import OVERDUE_FACTOR, SnapshotBounds, SnapshotManager

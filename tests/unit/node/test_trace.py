@@ -4,6 +4,7 @@ import inspect
 import os
 import sys
 from collections.abc import Callable
+from copy import replace
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -310,7 +311,7 @@ def test_invalid_frames_are_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: P
 def test_method_that_calls_another_is_recorded_once(tmp_path: Path) -> None:
     node = DriverCluster("a")["a"].driver._config
     driver = RecordingDriver(node, StateMachine(), lambda _: True, 0.0, tmp_path / "a")
-    stranger = msgspec.structs.replace(driver.identity, member=MemberId("x"))
+    stranger = replace(driver.identity, member=MemberId("x"))
     driver.receive(stranger, [], 1.0)  # calls `ignore` itself
     driver.stop(2.0)
     assert [frame.method for frame in frames(tmp_path / "a")[1:]] == ["receive", "stop"]

@@ -1,9 +1,9 @@
 """Bootstrap: exactly one cluster from one set of blank nodes."""
 
 from collections.abc import Callable
+from copy import replace
 from itertools import combinations, permutations
 
-import msgspec
 import pytest
 
 from raftq_k8s.raft.bootstrap import (
@@ -181,7 +181,7 @@ def test_57_unnamed_node_asks_until_added() -> None:
     answer = JoinResponse(NAMES[0], request.source, Term(9), request.incarnation, False, NAMES[0], "not now")
     node.on_join_response(answer)
     assert node.record is None
-    node.on_join_response(msgspec.structs.replace(answer, granted=True))
+    node.on_join_response(replace(answer, granted=True))
     assert node.record == record
     assert node.join_requests(9000.0) == []
     assert node.wake_at == float("inf")
@@ -436,7 +436,7 @@ def started(restored: Restored, now: float = 0.0) -> Consensus:
     """The survivor as leader, after its recovery was written and it was restarted."""
     write = recover_single_member(restored, CLUSTER, NEW).write(size=10, checksum=7)
     assert write.finalized_snapshot is not None
-    again = msgspec.structs.replace(
+    again = replace(
         restored,
         bootstrap_record=write.bootstrap_record,
         hard_state=write.hard_state,
@@ -478,7 +478,7 @@ def test_recovered_member_starts_above_known_terms_and_indices(compacted: bool) 
 def test_recovery_of_fully_compacted_log() -> None:
     restored = survivor()
     last = restored.entries[-1]
-    bare = msgspec.structs.replace(restored, entries=[], base=last.index, base_term=last.term)
+    bare = replace(restored, entries=[], base=last.index, base_term=last.term)
     assert recover_single_member(bare, CLUSTER, NEW).index == last.index + INDEX_MARGIN
 
 
@@ -530,7 +530,7 @@ def test_clusters_restored_from_one_backup_have_different_terms() -> None:
 def test_unrecoverable_volume_is_rejected(snapshot: Callable[..., None]) -> None:
     restored = survivor()
     with pytest.raises(VolumeNotRecoverable) as raised:
-        recover_single_member(msgspec.structs.replace(restored, bootstrap_record=None), CLUSTER, NEW)
+        recover_single_member(replace(restored, bootstrap_record=None), CLUSTER, NEW)
     snapshot(str(raised.value))
     with pytest.raises(VolumeNotRecoverable) as raised:
         recover_single_member(restored, ClusterId("another"), NEW)

@@ -1,8 +1,8 @@
 """Members whose documents differ: only a minority stops, and nobody serves data that a majority has not confirmed."""
 
+from copy import replace
 from random import Random
 
-import msgspec
 import pytest
 
 from raftq_k8s.node.transport import ProposalRejected
@@ -150,7 +150,7 @@ def test_restarted_member_gets_a_new_chance():
 
 
 def with_ann(entry):
-    return msgspec.structs.replace(entry, command=entry.command.replace(b"bob", b"ann"))
+    return replace(entry, command=entry.command.replace(b"bob", b"ann"))
 
 
 def test_member_that_applies_many_entries_at_once_compares_at_the_first_checksum():
@@ -162,7 +162,7 @@ def test_member_that_applies_many_entries_at_once_compares_at_the_first_checksum
         cluster.submit(leader, command)
         cluster.advance(10)
     sent = [message for actions in cluster[leader].history for message in actions.messages.get(odd, ())]
-    changed = [msgspec.structs.replace(each, entries=tuple(map(with_ann, each.entries))) for each in sent]
+    changed = [replace(each, entries=tuple(map(with_ann, each.entries))) for each in sent]
 
     cluster[odd].driver.receive(cluster[leader].driver.identity, changed, cluster.now)
     cluster.settle()
@@ -218,7 +218,7 @@ def test_agreement_with_one_leader_does_not_count_for_the_next():
 def test_comparison_begins_when_the_last_member_is_upgraded():
     cluster, leader = serving()
     odd, old = cluster.others(leader)
-    cluster[old].config = msgspec.structs.replace(CONFIG, supported_versions=VersionRange(1, CHECKSUM_VERSION - 1))
+    cluster[old].config = replace(CONFIG, supported_versions=VersionRange(1, CHECKSUM_VERSION - 1))
     cluster.restart(old)
     cluster.advance(200)
 

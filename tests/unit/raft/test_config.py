@@ -1,7 +1,7 @@
 from collections.abc import Callable
+from copy import replace
 from typing import Any
 
-import msgspec
 import pytest
 
 from raftq_k8s.raft.config import RaftConfig, VersionRange
@@ -66,7 +66,7 @@ def cluster_of(**versions: VersionRange) -> Cluster:
 def upgrade(cluster: Cluster, name: str, spoken: VersionRange) -> None:
     node = cluster.nodes[name]
     node.crash()
-    node.settings = msgspec.structs.replace(node.settings, supported_versions=spoken, automatic_version=2)
+    node.settings = replace(node.settings, supported_versions=spoken, automatic_version=2)
     node.start()
 
 
@@ -137,9 +137,9 @@ def test_63_unsupported_cluster_version_is_rejected() -> None:
     cluster.advance(1000)
     assert cluster["a"].state.cluster_version == 2
     said = cluster.nodes["c"].hello
-    again = msgspec.structs.replace(said.identity, generation=Generation(9), boot=BootId("again"))
+    again = replace(said.identity, generation=Generation(9), boot=BootId("again"))
     for newest, kind in ((1, "version"), (2, None), (3, None)):
-        cluster["a"].step(msgspec.structs.replace(said, protocol_max=newest, identity=again), cluster.now)
+        cluster["a"].step(replace(said, protocol_max=newest, identity=again), cluster.now)
         (answer,) = answers(cluster.nodes["a"])
         assert (answer.rejection.kind if isinstance(answer, PeerRejected) else None) == kind
 
@@ -150,7 +150,7 @@ def test_63_accepted_process_with_old_version_cannot_join(snapshot: Callable[...
     cluster = cluster_of(a=NEW, b=NEW, c=NEW)
     d = cluster.add("d")
     d.crash()
-    d.settings = msgspec.structs.replace(d.settings, supported_versions=OLD)
+    d.settings = replace(d.settings, supported_versions=OLD)
     d.start()
     assert cluster["a"].is_current_process(d.identity)
     cluster.elect("a")
@@ -178,7 +178,7 @@ def answers(node: Node) -> list[PeerAccepted | PeerRejected]:
 def test_63_disjoint_versions_are_rejected(snapshot: Callable[..., None]) -> None:
     cluster = cluster_of(a=OLD, b=OLD, c=OLD)
     said = cluster.nodes["b"].hello
-    cluster["a"].step(msgspec.structs.replace(said, protocol_min=2, protocol_max=3), cluster.now)
+    cluster["a"].step(replace(said, protocol_min=2, protocol_max=3), cluster.now)
     (answer,) = cluster["a"].take_output().handshakes
     assert isinstance(answer, PeerRejected)
     assert answer.rejection.kind == "version"

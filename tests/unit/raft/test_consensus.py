@@ -1,8 +1,8 @@
 """Entry points: invalid volumes, limits, late calls, committed changes, and calls that find nothing to do."""
 
 from collections.abc import Callable
+from copy import replace
 
-import msgspec
 import pytest
 
 from raftq_k8s.raft.config import RaftConfig
@@ -24,16 +24,12 @@ RESTORED = Restored(A.name, A.incarnation, Generation(1), RECORD, HardState(), [
 @pytest.mark.parametrize(
     "restored",
     [
-        pytest.param(msgspec.structs.replace(RESTORED, bootstrap_record=None), id="no-record"),
+        pytest.param(replace(RESTORED, bootstrap_record=None), id="no-record"),
+        pytest.param(replace(RESTORED, bootstrap_record=BootstrapRecord(RECORD.cluster, (), Term(1))), id="no-members"),
         pytest.param(
-            msgspec.structs.replace(RESTORED, bootstrap_record=BootstrapRecord(RECORD.cluster, (), Term(1))),
-            id="no-members",
+            replace(RESTORED, bootstrap_record=BootstrapRecord(ClusterId("z"), (A,), Term(1))), id="other-cluster"
         ),
-        pytest.param(
-            msgspec.structs.replace(RESTORED, bootstrap_record=BootstrapRecord(ClusterId("z"), (A,), Term(1))),
-            id="other-cluster",
-        ),
-        pytest.param(msgspec.structs.replace(RESTORED, base=Index(7), base_term=Term(2)), id="no-snapshot"),
+        pytest.param(replace(RESTORED, base=Index(7), base_term=Term(2)), id="no-snapshot"),
     ],
 )
 def test_inconsistent_volume_is_rejected(restored: Restored, snapshot: Callable[..., None]) -> None:
@@ -43,8 +39,8 @@ def test_inconsistent_volume_is_rejected(restored: Restored, snapshot: Callable[
 
 
 def test_first_term_is_that_of_bootstrap_record() -> None:
-    record = msgspec.structs.replace(RECORD, first_term=Term(40))
-    consensus = Consensus(IDENTITY, msgspec.structs.replace(RESTORED, bootstrap_record=record), RaftConfig(), 1, 0.0)
+    record = replace(RECORD, first_term=Term(40))
+    consensus = Consensus(IDENTITY, replace(RESTORED, bootstrap_record=record), RaftConfig(), 1, 0.0)
     assert consensus.state.leadership.term == 39
     consensus.tick(consensus.wake_at)
     asked = {message.term for message in consensus.take_output().messages}

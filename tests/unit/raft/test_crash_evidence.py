@@ -1,6 +1,7 @@
 """Crash evidence: what it ends, what it does not, and how soon the followers elect another leader."""
 
-import msgspec
+from copy import replace
+
 import pytest
 
 from raftq_k8s.raft.config import RaftConfig
@@ -176,15 +177,15 @@ def test_rejected_process_is_no_evidence() -> None:
     """It may run on a copy of the leader's volume."""
     cluster = led_by_a()
     hello = cluster.nodes["a"].hello
-    later = msgspec.structs.replace(hello.identity, generation=hello.identity.generation + 1, boot="copy")
-    cluster["b"].step(msgspec.structs.replace(hello, identity=later, protocol_min=99, protocol_max=99), cluster.now)
+    later = replace(hello.identity, generation=hello.identity.generation + 1, boot="copy")
+    cluster["b"].step(replace(hello, identity=later, protocol_min=99, protocol_max=99), cluster.now)
     assert refuses(cluster, "b")
 
 
 def test_leader_that_reconnected_is_the_same_process() -> None:
     cluster = led_by_a()
     hello = cluster.nodes["a"].hello
-    cluster["b"].step(msgspec.structs.replace(hello, identity=msgspec.structs.replace(hello.identity)), cluster.now)
+    cluster["b"].step(replace(hello, identity=replace(hello.identity)), cluster.now)
     cluster.settle()
     cluster["b"].step(heartbeat("a", "b", 1), cluster.now)
     cluster["b"].peer_crashed(cluster.nodes["a"].identity, cluster.now)

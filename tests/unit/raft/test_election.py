@@ -1,8 +1,8 @@
 """Elections. The numbers in the names are those of the scenarios in `tests/scenarios.md`."""
 
+from copy import replace
 from itertools import pairwise
 
-import msgspec
 import pytest
 
 from raftq_k8s.raft.config import RaftConfig
@@ -543,7 +543,7 @@ def test_former_leader_campaigns_although_a_peer_has_started_another_cluster() -
     hello = cluster.nodes["c"].hello
     cluster.nodes["c"].crash()
     record = BootstrapRecord(ClusterId("recovered"), (cluster.nodes["c"].member,), Term(1000))
-    identity = msgspec.structs.replace(hello.identity, cluster=record.cluster)
+    identity = replace(hello.identity, cluster=record.cluster)
     cluster["a"].step(Hello(1, 1, identity, record, "", Term(1001)), cluster.now)
     cluster["a"].observe_term(Term(2), cluster.now)
     assert cluster.elect("a").state.term == 3

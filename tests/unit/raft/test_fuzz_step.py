@@ -10,6 +10,7 @@ import math
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from copy import replace
 from enum import Enum
 from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
 
@@ -384,7 +385,7 @@ def mostly_following(append: AppendEntries) -> st.SearchStrategy[AppendEntries]:
     for offset, entry in enumerate(append.entries, start=1):
         last_term = max(last_term, min(entry.term, append.term))
         entries.append(Entry(Index(append.previous_index + offset), Term(last_term), entry.kind, entry.command))
-    following = msgspec.structs.replace(append, entries=tuple(entries))
+    following = replace(append, entries=tuple(entries))
     return st.sampled_from([following, following, append])
 
 
@@ -394,12 +395,12 @@ def messages(draw: Callable[[st.SearchStrategy[Any]], Any], close: Near) -> Any:
     how = draw(st.sampled_from(["as it is", "nearly", "nearly", "anything"]))
     if how == "anything":
         said = draw(struct(draw(st.sampled_from(KINDS)), close))
-        return msgspec.structs.replace(said, destination=ME) if draw(st.integers(0, 9)) else said
+        return replace(said, destination=ME) if draw(st.integers(0, 9)) else said
     said = draw(st.sampled_from(close.messages))
     if how == "nearly":
         hints = get_type_hints(type(said))
         for name in draw(st.lists(st.sampled_from(_fields(type(said))), min_size=1, max_size=2)):
-            said = msgspec.structs.replace(said, **{name: draw(of_type(hints[name], close))})
+            said = replace(said, **{name: draw(of_type(hints[name], close))})
     return said
 
 
@@ -483,7 +484,7 @@ def test_invalid_message_is_counted_and_ignored(prepared: Callable[[], Node], ef
     def talk(said: Any) -> None:
         subject = Subject(node)
         core = subject.core
-        core.step(msgspec.structs.replace(said, destination=MemberId("nobody")), subject.now)  # checks the deadlines
+        core.step(replace(said, destination=MemberId("nobody")), subject.now)  # checks the deadlines
         before, ignored = (core.state.leadership, core.state.log.last_index, core.state.commit), subject.ignored
         subject.look()
         core.step(said, subject.now)
@@ -512,7 +513,7 @@ def test_arbitrary_hello_breaks_no_invariant(prepared: Callable[[], Node], effor
             output = subject.look()
             assert [answer.identity for answer in output.handshakes] in ([], [hello.identity])
         subject.sync()
-        assert not subject.core.is_current_process(msgspec.structs.replace(node.identity, member=ME))
+        assert not subject.core.is_current_process(replace(node.identity, member=ME))
 
     handshake()
 
@@ -581,8 +582,8 @@ def test_commit_index_beyond_log_commits_existing_entries() -> None:
 def test_invalid_generation_is_rejected(generation: int) -> None:
     node = follower()
     subject = Subject(node)
-    other = msgspec.structs.replace(node.cluster.nodes["b"].identity, generation=generation)
-    subject.core.step(msgspec.structs.replace(node.cluster.nodes["b"].hello, identity=other), subject.now)
+    other = replace(node.cluster.nodes["b"].identity, generation=generation)
+    subject.core.step(replace(node.cluster.nodes["b"].hello, identity=other), subject.now)
     (answer,) = subject.look().handshakes
     assert answer.rejection.kind == "malformed"  # type: ignore[union-attr]
     assert subject.core.state.ignored_messages == {"hello-malformed": 1}
@@ -591,8 +592,8 @@ def test_invalid_generation_is_rejected(generation: int) -> None:
 def test_other_cluster_is_rejected_and_counted() -> None:
     node = follower()
     subject = Subject(node)
-    other = msgspec.structs.replace(node.cluster.nodes["b"].identity, cluster=ClusterId("other"))
-    subject.core.step(msgspec.structs.replace(node.cluster.nodes["b"].hello, identity=other), subject.now)
+    other = replace(node.cluster.nodes["b"].identity, cluster=ClusterId("other"))
+    subject.core.step(replace(node.cluster.nodes["b"].hello, identity=other), subject.now)
     (answer,) = subject.look().handshakes
     assert answer.rejection.kind == "other-cluster"  # type: ignore[union-attr]
     assert subject.core.state.ignored_messages == {"hello-other-cluster": 1}

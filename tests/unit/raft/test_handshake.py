@@ -1,8 +1,8 @@
 """Handshakes: which processes a member accepts."""
 
 import re
+from copy import replace
 
-import msgspec
 import pytest
 
 from raftq_k8s.raft import other_clusters
@@ -147,7 +147,7 @@ def test_49_who_is_accepted(said: Hello, kind: str) -> None:
     "changed", [{"protocol_min": 2}, {"protocol_min": -1}, {"term": -1}, {"last_index": -1}, {"protocol_max": 1 << 40}]
 )
 def test_invalid_hello_is_rejected(changed: dict[str, int]) -> None:
-    assert answer(Cluster("a", "b", "c"), msgspec.structs.replace(hello(), **changed)) == "malformed"
+    assert answer(Cluster("a", "b", "c"), replace(hello(), **changed)) == "malformed"
 
 
 def test_61_replace_only_silent() -> None:
@@ -375,7 +375,7 @@ def test_fenced_process_drops_the_vote_that_waits_for_its_disk() -> None:
 def test_only_own_cluster_can_fence(other_cluster: ClusterId | None) -> None:
     cluster = Cluster("a", "b", "c")
     cluster.elect("a")
-    other = msgspec.structs.replace(cluster.nodes["b"].identity, cluster=other_cluster)
+    other = replace(cluster.nodes["b"].identity, cluster=other_cluster)
     cluster["a"].rejected_by(other, Rejection("removed", "why"), cluster.now)
     for kind in ("other-cluster", "name-conflict", "version", "duplicate-name", "stopped", ""):
         cluster["a"].rejected_by(cluster.nodes["b"].identity, Rejection(kind, "why"), cluster.now)
@@ -391,8 +391,8 @@ def restarted(
 ) -> Hello:
     """The hello of that member after a restart with its volume unchanged, except for the given fields."""
     said = cluster.nodes[name].hello
-    identity = msgspec.structs.replace(said.identity, generation=Generation(9), boot=BootId("again"))
-    return msgspec.structs.replace(
+    identity = replace(said.identity, generation=Generation(9), boot=BootId("again"))
+    return replace(
         said,
         identity=identity,
         term=said.term if term is None else Term(term),
@@ -465,8 +465,8 @@ def test_58_vote_without_acknowledgement_is_remembered() -> None:
         cluster.deliver(cluster.take(lambda message: not isinstance(message, AppendEntries)))
         cluster.sync()
     voted = restarted(cluster, "b")
-    assert answer(cluster, msgspec.structs.replace(voted, vote=None)) == "rolled-back"
-    assert answer(cluster, msgspec.structs.replace(voted, term=Term(0), vote=None)) == "rolled-back"
+    assert answer(cluster, replace(voted, vote=None)) == "rolled-back"
+    assert answer(cluster, replace(voted, term=Term(0), vote=None)) == "rolled-back"
     assert answer(cluster, voted) == "accepted"
 
 
@@ -551,7 +551,7 @@ def test_uncommitted_entry_of_an_earlier_term_need_not_be_on_the_volume_of_a_vot
     history.acknowledged_index = Index(2)
     history.enter_term(Term(3))
     history.voted = True
-    assert not history.contradicts(msgspec.structs.replace(hello(), term=Term(3), vote=A, last_index=Index(1)), A)
+    assert not history.contradicts(replace(hello(), term=Term(3), vote=A, last_index=Index(1)), A)
 
 
 def test_old_hello_of_a_restarted_process_is_accepted_after_its_acknowledgements() -> None:

@@ -1,8 +1,8 @@
 """Membership changes. The numbers in the names are those of the scenarios in `tests/scenarios.md`."""
 
 from collections.abc import Callable
+from copy import replace
 
-import msgspec
 import pytest
 
 from raftq_k8s.raft.config import RaftConfig
@@ -597,7 +597,7 @@ def test_response_of_non_member_is_not_counted() -> None:
 def test_volume_without_cluster_is_rejected(snapshot: Callable[..., None]) -> None:
     cluster = Cluster("a")
     node = cluster.nodes["a"]
-    restored = msgspec.structs.replace(node.disk.open(1 << 20), bootstrap_record=None)
+    restored = replace(node.disk.open(1 << 20), bootstrap_record=None)
     with pytest.raises(ValueError) as raised:  # noqa: PT011
         Consensus(node.identity, restored, RaftConfig(), 1, 0.0)
     snapshot(str(raised.value))

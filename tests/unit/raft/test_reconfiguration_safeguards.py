@@ -1,6 +1,7 @@
 """What a leader relies on when it changes the members, and what it must forget afterwards."""
 
-import msgspec
+from copy import replace
+
 import pytest
 
 from raftq_k8s.raft.config import RaftConfig
@@ -104,7 +105,7 @@ def test_response_of_an_earlier_term_does_not_count_as_hearing_from_a_member() -
 
 def test_vote_refusals_of_a_replaced_incarnation_do_not_count_for_its_successor() -> None:
     """Only the old c has made a long and firm promise. The new c may vote much earlier."""
-    brief = msgspec.structs.replace(NO_PROMOTION, heartbeat=25.0, minimum_election_timeout=100.0, lease_reads=False)
+    brief = replace(NO_PROMOTION, heartbeat=25.0, minimum_election_timeout=100.0, lease_reads=False)
     cluster = Cluster("a", "b", "c", settings=NO_PROMOTION)
     b, c = cluster.nodes["b"], cluster.nodes["c"]
     b.crash()

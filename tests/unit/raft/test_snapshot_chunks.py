@@ -1,8 +1,8 @@
 """What a snapshot chunk does to a member that has received no append from its sender."""
 
+from copy import replace
 from zlib import crc32
 
-import msgspec
 import pytest
 
 from raftq_k8s.raft.messages import SnapshotChunk, SnapshotMetadata
@@ -40,7 +40,7 @@ def test_votes_for_a_transfer_that_a_chunk_has_cancelled_are_refused() -> None:
     cluster = led_by_a()
     cluster.deliver([chunk_for(cluster, "c", index=2, cancelled=1)])
     request = request_vote("a", "c", 3, last=9, last_term=2)
-    cluster.deliver([msgspec.structs.replace(request, transfer_id=TransferId(1))])
+    cluster.deliver([replace(request, transfer_id=TransferId(1))])
     assert not answer_of(cluster, "c").granted
 
 

@@ -1,9 +1,9 @@
 """Snapshots and compaction. The numbers in the names are those of the scenarios in `tests/scenarios.md`."""
 
 from collections.abc import Callable
+from copy import replace
 from zlib import crc32
 
-import msgspec
 import pytest
 
 from raftq_k8s.raft.config import RaftConfig
@@ -1183,7 +1183,7 @@ def test_replaced_snapshot_restarts_transfer() -> None:
         cluster.advance(10)
     assert isinstance(loads[0], LoadChunk)
     assert loads[0].index == first.index
-    later = msgspec.structs.replace(first, index=leader.state.commit)
+    later = replace(first, index=leader.state.commit)
     leader.snapshot_saved(later)
     leader.snapshot_chunk_loaded(loads[0], None, cluster.now)
     (again,) = leader.take_output().loads

@@ -1,6 +1,6 @@
 """Decisions of the Redis example's keeper that the model does not reach or does not judge."""
 
-from dataclasses import replace
+from copy import replace
 
 from examples.redis_replicas.keeper.rules import (
     Change,

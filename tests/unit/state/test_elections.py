@@ -1,6 +1,7 @@
 """Which commands change who holds an election, and what snapshots and backups keep of it."""
 
-import msgspec
+from copy import replace
+
 import pytest
 
 from raftq_k8s.raft.types import Index
@@ -34,7 +35,7 @@ def test_log_names_the_holder_until_it_has_stopped():
 
 @pytest.mark.parametrize("late", [ElectionStopped("shop/orders", 6), ElectionStopped("shop/mail", 7), START])
 def test_late_commands_change_nothing(late):
-    later = msgspec.structs.replace(START, token=8)
+    later = replace(START, token=8)
     assert machine(START, later, late).elections.holders == {"shop/orders": later}
 
 

@@ -6,9 +6,9 @@ import contextlib
 import hashlib
 import logging
 import time
+from copy import replace
 
 import aiohttp
-import msgspec
 import pytest
 
 from raftq_k8s import Raftq, RaftqOptions
@@ -169,8 +169,8 @@ async def test_disconnected_process_learns_reason(start_node: StartNode) -> None
     a.discover(b)
     await until(lambda: a.connected(b) and b.connected(a), "connected")
     b.rejection = Rejection("removed", "by the log")
-    b.transport.disconnect(msgspec.structs.replace(a.identity, boot=BootId("another")), b.rejection)
-    b.transport.disconnect(msgspec.structs.replace(a.identity, member=MemberId("raftq-z")), b.rejection)
+    b.transport.disconnect(replace(a.identity, boot=BootId("another")), b.rejection)
+    b.transport.disconnect(replace(a.identity, member=MemberId("raftq-z")), b.rejection)
     await asyncio.sleep(0.05)
     assert b.connected(a)
     b.transport.disconnect(a.identity, b.rejection)
@@ -198,9 +198,9 @@ async def test_60_rejection_comes_from_current_identity_of_peer(start_node: Star
     a = await start_node(A)
     peer = await connect(a)
     current = identity(B)
-    blank = msgspec.structs.replace(current, cluster=None)
-    await peer.send(msgspec.structs.replace(hello_of(B), identity=blank))
-    await peer.send(msgspec.structs.replace(hello_of(B), identity=current))
+    blank = replace(current, cluster=None)
+    await peer.send(replace(hello_of(B), identity=blank))
+    await peer.send(replace(hello_of(B), identity=current))
     await until(lambda: len(a.hellos) == 2, "both hellos to be received")
     await peer.ws.close(code=CloseCode.REJECTED, message=b"removed: why")
     await until(lambda: bool(a.rejections), "the rejection")
@@ -233,7 +233,7 @@ async def test_messages_wait_for_end_of_handshake(start_node: StartNode, connect
 
 async def test_changed_hello_needs_another_handshake(start_node: StartNode) -> None:
     a, b = await connected_pair(start_node)
-    a.identity = msgspec.structs.replace(a.identity, cluster=ClusterId("c2"))
+    a.identity = replace(a.identity, cluster=ClusterId("c2"))
     b.handshake_gate = asyncio.Event()
     a.transport.hello_changed()
     a.transport.send(B, [forward(A, B, 1)])

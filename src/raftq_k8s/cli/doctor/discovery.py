@@ -5,8 +5,7 @@ agents also learn each other's addresses from the Kubernetes API, so the mistake
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext

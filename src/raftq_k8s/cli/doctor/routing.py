@@ -5,8 +5,7 @@ combines these sources so that the outage is reported only once.
 """
 
 from collections.abc import Iterator, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
@@ -64,7 +63,7 @@ def check_routing(
     if services is not None:
         is_explained = has_no_label or cluster.has_problem(problems.NO_ENDPOINT) or cluster.leader in diagnosed
         # The check `clusters` explains a route to another cluster, which neither a selector nor a permission causes.
-        own = [each for each in services if cluster.other_clusters.keys().isdisjoint(each.targets)]
+        own = [each for each in services if set(each.targets).isdisjoint(cluster.other_clusters)]
         if own or not services:
             yield from check_endpoints(own, serving, place, is_outage_explained=is_explained)
         yield from _check_gaps(cluster, services)

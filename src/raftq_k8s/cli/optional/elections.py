@@ -3,10 +3,10 @@
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
+from copy import replace
 from functools import cache, partial
 from typing import Annotated
 
-import msgspec
 import typer
 from rich.console import Group, RenderableType
 from rich.padding import Padding
@@ -92,7 +92,7 @@ async def list_elections(
     async def fetch() -> ElectionList:
         found = await read_elections(client, namespace, explain_once)
         wanted = tuple(each for each in found.elections if namespace in (None, each.namespace))
-        return msgspec.structs.replace(found, elections=wanted)
+        return replace(found, elections=wanted)
 
     if watch:
         await LiveView(fetch, draw, _essentials).watch(as_json=as_json)

@@ -3,11 +3,10 @@
 import re
 import shlex
 import shutil
+from copy import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Final, NamedTuple
-
-import msgspec
 
 from raftq_k8s.cli.backups.sources import count_keys
 from raftq_k8s.cli.common.atomic_file import atomic_file
@@ -67,7 +66,7 @@ async def salvage(
     is_scaled_up = await agents.is_scaled_up()
     await agents.remove_temporary_pods()
     if agents.note is not None and not agents.is_half_restored:
-        await agents.record(None if is_scaled_up else msgspec.structs.replace(agents.note, phase=Phase.SALVAGED))
+        await agents.record(None if is_scaled_up else replace(agents.note, phase=Phase.SALVAGED))
     report = SalvageReport(
         recorded_cluster=recorded,
         previous_cluster=bootstrap.recovered_from[-1] if bootstrap is not None and bootstrap.recovered_from else None,

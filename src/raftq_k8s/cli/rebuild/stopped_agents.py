@@ -7,6 +7,7 @@ import asyncio
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from copy import replace
 from typing import Final, NamedTuple
 
 import msgspec
@@ -124,7 +125,7 @@ class StoppedAgents:
     async def _scale_to_zero(self, note: Note) -> None:
         """Stop the agents, unless the StatefulSet has changed since it was checked. Then raises `CannotContinue`."""
         checked = self.installation
-        note = msgspec.structs.replace(note, generation=checked.generation + (1 if checked.replicas else 0))
+        note = replace(note, generation=checked.generation + (1 if checked.replicas else 0))
         for attempts_left in reversed(range(_ATTEMPTS)):
             now = await self.api.get(STATEFUL_SETS.metadata, checked.name)
             if (now.uid, now.generation) != (checked.metadata["uid"], checked.generation):

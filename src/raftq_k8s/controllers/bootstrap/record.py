@@ -37,6 +37,7 @@ The first 0.1.0 release kept the record in the ConfigMap `NAME-birth`. `earlier_
 """
 
 from collections.abc import Iterable, Mapping
+from copy import replace
 from typing import Any, Final
 
 import msgspec
@@ -209,7 +210,7 @@ def _decide_replacement(
 
 
 def _new_cluster(found: BootstrapConfigMap, proposal: BootstrapRecord, lowest_term: Term) -> RecordWrite:
-    record = msgspec.structs.replace(proposal, first_term=max(proposal.first_term, lowest_term))
+    record = replace(proposal, first_term=max(proposal.first_term, lowest_term))
     return RecordWrite(found, record, record.first_term, found.recovered_from)
 
 
@@ -293,7 +294,7 @@ def parse_config_map(found: ConfigMap) -> BootstrapConfigMap:
     meta, data = found.metadata, found.data or {}
     parsed = BootstrapConfigMap(meta.name, meta.uid, meta.resource_version, namespace=meta.namespace)
     try:
-        return msgspec.structs.replace(
+        return replace(
             parsed,
             record=_parse_record(data),
             term=_parse_term(data),
@@ -301,7 +302,7 @@ def parse_config_map(found: ConfigMap) -> BootstrapConfigMap:
             members=frozenset(MemberId(each) for each in data.get(_MEMBERS, "").split(",") if each),
         )
     except ValueError as error:
-        return msgspec.structs.replace(parsed, invalid=str(error))
+        return replace(parsed, invalid=str(error))
 
 
 def earlier_record_patch(found: ConfigMap, earlier: ConfigMap) -> dict[str, Any] | None:

@@ -17,9 +17,8 @@ Rules:
 
 import re
 from collections.abc import Iterable, Sequence
+from copy import replace
 from typing import Final
-
-from msgspec.structs import replace
 
 from raftq_k8s.controllers.own_address import OwnEndpoint
 from raftq_k8s.kube.objects import EndpointPort

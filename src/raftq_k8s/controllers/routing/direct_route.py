@@ -25,8 +25,7 @@ That slice is written after the direct route's, because kube-proxy applies only 
 import asyncio
 import logging
 from collections.abc import Iterable
-
-from msgspec.structs import replace
+from copy import replace
 
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.own_address import OwnEndpoint, OwnRoute

@@ -8,9 +8,8 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
+from copy import replace
 from typing import Final, Literal, Protocol
-
-import msgspec
 
 from raftq_k8s.features.application import hooks
 from raftq_k8s.features.application.application_lease import ApplicationLease
@@ -126,10 +125,8 @@ class ProgramRequests:
             if self._running_term() == term and lease is not None and claim.admits(program, self._clock()):
                 claim.told(lease)
                 # The program may be on a machine with a slower clock.
-                return msgspec.structs.replace(state, lease_left_ms=CLOCK_RATE_MARGIN * state.lease_left_ms)
-        return msgspec.structs.replace(
-            self._application.state(), wanted="stopped", lease_left_ms=0.0, renew_deadline_ms=0.0
-        )
+                return replace(state, lease_left_ms=CLOCK_RATE_MARGIN * state.lease_left_ms)
+        return replace(self._application.state(), wanted="stopped", lease_left_ms=0.0, renew_deadline_ms=0.0)
 
     def _running_term(self) -> Term | None:
         state = self._application.state()

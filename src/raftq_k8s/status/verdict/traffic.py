@@ -10,6 +10,7 @@ If the peers form several clusters, the verdict names them instead of any other 
 """
 
 from collections.abc import Callable, Sequence
+from copy import replace
 from enum import StrEnum
 
 import msgspec
@@ -78,7 +79,7 @@ def judge_traffic(view: ClusterView | None, installation: Installation = _UNREAD
         return verdict
     # Without labels, or with a label on any Ready pod, the traffic may well reach the other cluster's leader.
     if verdict.state is TrafficState.DOWN and view.leader_endpoints == ():
-        return msgspec.structs.replace(verdict, cause=f"separate clusters exist, {clusters}")
+        return replace(verdict, cause=f"separate clusters exist, {clusters}")
     state = TrafficState.DOWN if verdict.state is TrafficState.DOWN else TrafficState.IMPAIRED
     return TrafficVerdict(state, "Separate clusters exist", clusters)
 

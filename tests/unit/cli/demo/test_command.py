@@ -1,8 +1,8 @@
 import io
 import re
 import shlex
+from copy import replace
 
-import msgspec
 import pytest
 from rich.console import Console
 
@@ -18,7 +18,7 @@ GOOD = DemoReport(nodes=3, kills=2, failover_seconds=[0.3, 0.4], acknowledged=12
 @pytest.mark.parametrize("harm", [{"lost": 1}, {"duplicates": 1}])
 def test_lost_or_duplicate_put_fails_the_demo(harm):
     assert GOOD.passed
-    assert not msgspec.structs.replace(GOOD, **harm).passed
+    assert not replace(GOOD, **harm).passed
 
 
 def test_report_has_counts_and_failover_times(snapshot):

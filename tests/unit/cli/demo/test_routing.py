@@ -1,8 +1,8 @@
 import asyncio
+from copy import replace
 from unittest.mock import AsyncMock
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.cli.demo.local_cluster import ClusterFailed, LocalAgent
 from raftq_k8s.cli.demo.routing import RoutingReport, TimelineEntry, draw_routing, introduction

@@ -2,10 +2,10 @@
 
 import json
 import shlex
+from copy import replace
 from unittest.mock import AsyncMock
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.doctor import command, environment

@@ -5,11 +5,10 @@ import dataclasses
 import os
 import re
 import socket
+from copy import replace
 from unittest.mock import AsyncMock, Mock
 
-import msgspec
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.environment import (
@@ -105,7 +104,7 @@ async def test_rights_for_the_whole_pool_of_the_bridge_are_checked(lacking, name
 
 @pytest.mark.parametrize(("setting", "secret"), [("", "raftq-auth"), ("other", "other")])
 async def test_rights_are_checked_for_the_configured_secret(planned, setting, secret):
-    config = msgspec.structs.replace(planned.config, auth_secret="/etc/raftq/auth", auth_secret_name=setting)
+    config = replace(planned.config, auth_secret="/etc/raftq/auth", auth_secret_name=setting)
     finding = await check_rights(Api({("patch", "secrets", secret)}), planned._replace(config=config))
     assert f"patch secrets {secret}" in finding.found
 

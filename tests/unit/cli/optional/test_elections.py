@@ -3,10 +3,10 @@
 import io
 import re
 import time
+from copy import replace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from msgspec.structs import replace
 from rich.console import Console
 
 from raftq_k8s.cli.optional.elections import _essentials, draw

@@ -4,9 +4,9 @@ import io
 import json
 import re
 import time
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 from rich.console import Console
 
 from raftq_k8s.cli.optional.leases import draw

@@ -4,10 +4,10 @@ import io
 import json
 import re
 import time
+from copy import replace
 from unittest.mock import AsyncMock
 
 import pytest
-from msgspec.structs import replace
 from rich.console import Console
 
 from raftq_k8s.cli.common.output import Exit

@@ -2,10 +2,10 @@
 
 import json
 import re
+from copy import replace
 from types import SimpleNamespace
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.common.suggestions import KubeContext

@@ -1,11 +1,11 @@
 """Broken leader Services and Leases are reported, and unused features are not mentioned."""
 
 import json
+from copy import replace
 
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
-from msgspec.structs import replace
 
 from raftq_k8s.api import problems
 from raftq_k8s.api.client_connections import too_many_client_connections

@@ -1,6 +1,7 @@
 """A workload is written NAMESPACE/NAME, and a bare name is refused if it could mean two workloads."""
 
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 
 import pytest
 import typer

@@ -7,12 +7,12 @@ import json
 import math
 import shlex
 from collections.abc import AsyncIterator, Callable
+from copy import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import Mock
 
-import msgspec
 import pytest
 
 from raftq_k8s.controllers import auth_secret
@@ -89,7 +89,7 @@ class FakeNode:
 
     def status(self) -> NodeStatus:
         leads = self.leading_term is not None and not self.is_withheld
-        return msgspec.structs.replace(
+        return replace(
             UNSTARTED,
             cluster=self.bootstrap.record.cluster if self.bootstrap.record else None,
             waiting_for=self.waiting_for,
@@ -279,11 +279,11 @@ async def test_only_a_denied_right_counts_as_no_earlier_record(api: FakeKubeApi,
 
 async def test_outdated_proposal_is_not_written(api: FakeKubeApi, create: Create) -> None:
     lowest = create("raftq-0", meets=OTHERS)
-    existing = msgspec.structs.replace(record("existing"), members=(Member(NAMES[2], Incarnation("its old volume")),))
+    existing = replace(record("existing"), members=(Member(NAMES[2], Incarnation("its old volume")),))
 
     def return_with_a_cluster(request: Any, body: Any) -> None:
         """While the ConfigMap is read, a member returns with the volume of an existing cluster."""
-        process = msgspec.structs.replace(identity("raftq-2"), cluster=existing.cluster)
+        process = replace(identity("raftq-2"), cluster=existing.cluster)
         lowest.node.bootstrap.handshake(Hello(1, 1, process, existing, ""))
 
     api.before = return_with_a_cluster
@@ -626,9 +626,7 @@ async def test_deposed_leader_does_not_send_an_earlier_decision(api: FakeKubeApi
 async def test_doubtful_facts_are_no_reason_to_write(create: Create, monkeypatch: pytest.MonkeyPatch) -> None:
     """The quorum has expired, the leader may come back, and the recovery on this volume was that of another cluster."""
     member = leader(create, recovered=RecoveryRecord(ClusterId("new"), recovered_from=ClusterId("old")))
-    doubtful = msgspec.structs.replace(
-        member.node.status(), quorum_left_ms=0.0, leader=None, leaderless_ms=LEADERLESS_MS - 1
-    )
+    doubtful = replace(member.node.status(), quorum_left_ms=0.0, leader=None, leaderless_ms=LEADERLESS_MS - 1)
     monkeypatch.setattr(member.node, "status", lambda: doubtful)
     assert member.controller._cluster_node() == ClusterNode(record())
 
@@ -770,6 +768,6 @@ async def test_leader_that_is_outbid_at_every_check_learns_of_its_replacement(
     member = leader(create)
     member.node.other_clusters = {NAMES[0]: ClusterId("new")}
     status, terms = member.node.status(), itertools.count(3)
-    monkeypatch.setattr(member.node, "status", lambda: msgspec.structs.replace(status, term=next(terms)))
+    monkeypatch.setattr(member.node, "status", lambda: replace(status, term=next(terms)))
     member.start()
     await api.until(lambda: member.watch.replaced)

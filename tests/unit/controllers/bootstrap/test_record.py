@@ -1,5 +1,6 @@
 import shlex
 from collections.abc import Callable
+from copy import replace
 from functools import partial
 from typing import Any
 
@@ -204,7 +205,7 @@ def test_recorded_term_never_decreases() -> None:
 
 
 def test_record_of_the_own_cluster_stays_as_it_was_written() -> None:
-    found = msgspec.structs.replace(recorded(MINE, 4), record=record(MINE, 3))
+    found = replace(recorded(MINE, 4), record=record(MINE, 3))
     write = decide_upkeep(found, LEADER)
     assert isinstance(write, RecordWrite)
     assert write.record == record(MINE, 3)
@@ -266,7 +267,7 @@ def test_replaced_cluster_names_the_pods_of_its_replacement(snapshot: Callable[.
     replaced = decide_replaced(recorded(NEW, 1001, (MINE, OLD)), MINE, met)
     assert (replaced.old, replaced.new, replaced.pods) == (MINE, NEW, ("raftq-0", "raftq-4"))
     snapshot(replaced.sentence)
-    leader = msgspec.structs.replace(LEADER, met=met)
+    leader = replace(LEADER, met=met)
     assert decide_upkeep(recorded(NEW, 1001, (MINE, OLD)), leader) == ReportProblem(replaced.sentence)
 
 
@@ -312,7 +313,7 @@ def test_only_the_cluster_that_an_administrator_keeps_ceases_to_count_as_replace
 
 
 def test_upkeep_write_is_conditional() -> None:
-    found = msgspec.structs.replace(recorded(MINE, 4), resource_version="99")
+    found = replace(recorded(MINE, 4), resource_version="99")
     write = decide_upkeep(found, LEADER)
     assert isinstance(write, RecordWrite)
     assert record_patch(write)["metadata"]["resourceVersion"] == "99"
@@ -336,7 +337,7 @@ def test_empty_volumes_replace_the_cluster_with_a_margin_above_its_term(in_recor
     found = recorded(OLD, term=in_record)
     write = decide_bootstrap(found, MayReplace(PROPOSAL, Term(on_pods), ALL_EMPTY))
     term = Term(40 + TERM_MARGIN)
-    assert write == RecordWrite(found, msgspec.structs.replace(PROPOSAL, first_term=term), term, ())
+    assert write == RecordWrite(found, replace(PROPOSAL, first_term=term), term, ())
 
 
 @pytest.mark.parametrize(
@@ -398,7 +399,7 @@ def test_every_pod_that_may_have_a_volume_counts(
 ) -> None:
     metadata = {"name": "raftq", "uid": "u", "resourceVersion": "1"}
     statefulset = msgspec.convert({"metadata": metadata, "spec": spec}, StatefulSet)
-    assert possible_holders(msgspec.structs.replace(recorded(OLD), members=members), statefulset, pods) == holders
+    assert possible_holders(replace(recorded(OLD), members=members), statefulset, pods) == holders
 
 
 def test_stateful_set_that_is_being_deleted_proves_no_loss() -> None:

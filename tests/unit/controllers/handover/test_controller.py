@@ -3,9 +3,9 @@
 import asyncio
 import contextlib
 import time
+from copy import replace
 from types import SimpleNamespace
 
-import msgspec
 import pytest
 
 from raftq_k8s.controllers.handover.controller import HandoverController
@@ -105,7 +105,7 @@ class Leader:
 
     def status(self):
         leading = {"member": "raftq-0", "connected": NAMES[1:], "established": True, "quorum_left_ms": 100.0}
-        return msgspec.structs.replace(UNSTARTED, **leading | self.changes)
+        return replace(UNSTARTED, **leading | self.changes)
 
     def failovers(self):
         return self.history
@@ -353,7 +353,7 @@ async def test_member_that_says_that_it_cannot_take_over_is_skipped(leader, answ
 
 @pytest.mark.parametrize("changes", [{"volume_full": True}, {"connected": False}, {"kind": "learner"}], ids=str)
 async def test_member_that_raft_cannot_use_is_skipped(leader, changes):
-    leader.voters["raftq-1"] = msgspec.structs.replace(leader.voters["raftq-1"], **changes)
+    leader.voters["raftq-1"] = replace(leader.voters["raftq-1"], **changes)
     assert await leader.reconcile() == (["raftq-2"], None)
 
 

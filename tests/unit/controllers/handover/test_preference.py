@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from copy import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -28,7 +29,7 @@ HOUR = 3600.0
 
 def voter(ordinal, **changes):
     status = MemberStatus(f"raftq-{ordinal}", "i", "voter", True, 1, 0, 1.0, 1.0, f"raftq-{ordinal}")
-    return msgspec.structs.replace(status, **changes)
+    return replace(status, **changes)
 
 
 async def preferred(priorities, *others, zone="", zones={}):  # noqa: B006 (never changed)
@@ -100,7 +101,7 @@ class FakeNode:
         return self.leadership()
 
     def status(self):
-        status = msgspec.structs.replace(
+        status = replace(
             UNSTARTED,
             member="raftq-0",
             cluster="c",
@@ -108,7 +109,7 @@ class FakeNode:
             established=True,
             quorum_left_ms=100.0,
         )
-        return msgspec.structs.replace(status, **self.changes)
+        return replace(status, **self.changes)
 
     def failovers(self):
         return ()

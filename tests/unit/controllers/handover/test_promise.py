@@ -9,6 +9,7 @@ import math
 import random
 import re
 from collections import defaultdict
+from copy import replace
 from itertools import takewhile
 
 import msgspec
@@ -302,9 +303,7 @@ def test_outage_of_the_whole_api_moves_nothing_while_it_lasts(seed):
 
 def ignoring(**facts):
     """Return a `choose_successor` that assumes these facts about every peer."""
-    return lambda peers, cause: transfer_target.choose_successor(
-        [msgspec.structs.replace(peer, **facts) for peer in peers], cause
-    )
+    return lambda peers, cause: transfer_target.choose_successor([replace(peer, **facts) for peer in peers], cause)
 
 
 def with_room(peers):

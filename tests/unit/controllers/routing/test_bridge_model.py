@@ -7,10 +7,11 @@ that are cut off, deleted slices, and addresses that a stopped leader has left. 
 Services. `make soak` runs it with more examples.
 """
 
+from copy import replace
+
 import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
-from msgspec.structs import replace
 
 from raftq_k8s.controllers.handover.transfer_target import PodHealth
 from raftq_k8s.controllers.own_address import own_route

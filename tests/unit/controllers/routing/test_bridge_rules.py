@@ -1,7 +1,8 @@
 """Which Services the bridge covers, and what it copies and withdraws. The model covers the order of events."""
 
+from copy import replace
+
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.controllers.handover.transfer_target import READY, PodHealth
 from raftq_k8s.controllers.own_address import own_route

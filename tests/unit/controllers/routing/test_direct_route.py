@@ -2,8 +2,8 @@
 
 import asyncio
 import contextlib
+from copy import replace
 
-import msgspec
 import pytest
 
 from raftq_k8s.controllers.own_address import own_route
@@ -24,9 +24,9 @@ SERVICE = "raftq-leader-direct"
 IPV4, IPV6 = f"{SERVICE}-ipv4", f"{SERVICE}-ipv6"
 PORTS = (EndpointPort("http", 7480), EndpointPort("dns", 53, "UDP"))
 LASTING = RouteTimings(recheck=60, retry=0.005, retry_cap=0.02, rejected=60, release=2)
-RECHECKS = msgspec.structs.replace(LASTING, recheck=0.1)
+RECHECKS = replace(LASTING, recheck=0.1)
 """Looks again soon after a change of leader, and then not for a long time."""
-QUICK = msgspec.structs.replace(LASTING, recheck=0.02, check=0.05, rejected=0.02, rejected_cap=0.04)
+QUICK = replace(LASTING, recheck=0.02, check=0.05, rejected=0.02, rejected_cap=0.04)
 
 
 class Member:
@@ -138,7 +138,7 @@ async def test_leader_replaces_what_others_wrote(api, members):
 )
 @pytest.mark.parametrize("value", ["other", None])
 async def test_leader_repairs_a_label_long_before_a_follower_would_look(api, members, label, value):
-    member = members(0, msgspec.structs.replace(LASTING, repair=0.02))
+    member = members(0, replace(LASTING, repair=0.02))
     await member.lead(5)
     await api.until(lambda: addresses(api) == ["10.0.0.0"])
     metadata = api.slices[IPV4]["metadata"]

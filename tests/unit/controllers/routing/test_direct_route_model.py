@@ -8,7 +8,8 @@ has one leader, and each election has a higher term. `make soak` runs it with mo
 Three kinds of readers see every change of the slice. They must always agree, and have only the leader in the end.
 """
 
-import msgspec
+from copy import replace
+
 import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -59,9 +60,9 @@ class Api:
         if (patch["metadata"]["uid"], patch["metadata"]["resourceVersion"]) != (meta.uid, meta.resource_version):
             return 409
         annotations = patch["metadata"].get("annotations", meta.annotations)
-        changed = msgspec.structs.replace(
+        changed = replace(
             self.slice,
-            metadata=msgspec.structs.replace(meta, resource_version=self._next(), annotations=annotations),
+            metadata=replace(meta, resource_version=self._next(), annotations=annotations),
             endpoints=patch["endpoints"],
             ports=patch.get("ports", self.slice.ports),
         )
@@ -215,7 +216,7 @@ def test_slice_never_returns_to_an_older_leader():
 def test_model_notices_a_slice_that_is_not_named_after_the_service():
     model = DirectRouteModel()
     first = model.members[0]
-    first.own = msgspec.structs.replace(first.own, slice_name="raftq-route-ipv4")
+    first.own = replace(first.own, slice_name="raftq-route-ipv4")
     with pytest.raises(AssertionError, match="the readers disagree"):
         model.recover()
 
@@ -229,7 +230,7 @@ def test_model_notices_a_missing_rule(monkeypatch, missing):
 
         def carry_out(self, write, own):
             if isinstance(write, WriteSlice) and self.slice is not None:
-                write = msgspec.structs.replace(write, on=self.slice)
+                write = replace(write, on=self.slice)
             return conditional(self, write, own)
 
         conditional = Api.carry_out

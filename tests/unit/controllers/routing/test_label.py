@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import logging
+from copy import replace
 from itertools import groupby
 from types import SimpleNamespace
 from unittest.mock import MagicMock, Mock
@@ -118,7 +119,7 @@ async def test_steady_state_causes_no_writes(api, members):
 
 async def test_label_of_a_previous_process_is_removed_before_the_start(api, members):
     api.touch("raftq-0", labels={"role": "leader"}, annotations={"raftq.io/term": "4"})
-    member = members("raftq-0", msgspec.structs.replace(FAST, clear=60))
+    member = members("raftq-0", replace(FAST, clear=60))
     await member.controller.clear_own_label()
     assert api.role("raftq-0") == "follower"
     assert api.term("raftq-0") == "4"
@@ -146,7 +147,7 @@ async def test_deposed_leader_removes_its_label(api, members):
 
 
 async def test_deposed_leader_that_cannot_list_the_pods_removes_its_label(api, members):
-    member = members("raftq-0", msgspec.structs.replace(PATIENT, retry=60, retry_cap=60)).start()
+    member = members("raftq-0", replace(PATIENT, retry=60, retry_cap=60)).start()
     await member.node.lead(5)
     await api.until(lambda: member.controller.lag.count and not member.controller.pending)
     api.refuse = lambda request: 503 if request.method == "GET" else None
@@ -358,7 +359,7 @@ async def test_voter_without_selector_labels_is_fenced(api, members):
 async def test_leader_waits_for_a_fence_that_failed_on_a_pod_of_no_voter(api, members):
     """A watch shows other changes meanwhile."""
     api.create("raftq-3", role="leader", term=4)
-    member = members("raftq-0", msgspec.structs.replace(PATIENT, retry=60, retry_cap=60)).start()
+    member = members("raftq-0", replace(PATIENT, retry=60, retry_cap=60)).start()
     await api.until(lambda: api.role("raftq-0") == "follower" and not member.controller.pending)
 
     api.refuse = lambda request: 503 if request.method == "PATCH" and request.path.endswith("raftq-3") else None
@@ -381,7 +382,7 @@ def cause_one_conflict(api, name):
 async def test_leader_waits_for_a_fence_that_conflicted_on_a_pod_of_no_voter(api, members, status):
     """The read after the conflict fails, or a cache misses the pod. A watch shows other changes meanwhile."""
     api.create("raftq-3", role="leader", term=4)
-    member = members("raftq-0", msgspec.structs.replace(PATIENT, retry=60, retry_cap=60)).start()
+    member = members("raftq-0", replace(PATIENT, retry=60, retry_cap=60)).start()
     await api.until(lambda: api.role("raftq-0") == "follower" and not member.controller.pending)
 
     def refuse_once(request):
@@ -403,7 +404,7 @@ async def test_leader_waits_for_a_fence_that_conflicted_on_a_pod_of_no_voter(api
 @pytest.mark.parametrize("status", [503, 404])
 async def test_pod_that_cannot_be_read_after_a_conflict_is_listed_at_the_next_watch_event(api, members, status):
     api.touch("raftq-1", labels={"app": "raftq", "role": "leader"})
-    member = members("raftq-0", msgspec.structs.replace(PATIENT, retry=600, retry_cap=600)).start()
+    member = members("raftq-0", replace(PATIENT, retry=600, retry_cap=600)).start()
     await api.until(lambda: api.role("raftq-0") == "follower" and not member.controller.pending)
 
     cause_one_conflict(api, "raftq-1")
@@ -429,23 +430,23 @@ async def test_change_that_a_watch_shows_is_reverted_at_once(api, members):
     await member.node.lead(5)
     await api.until(lambda: member.controller.lag.count)
     pod, lists = member.controller.state.pods["raftq-0"], api.requests.count(("GET", "pods", 200))
-    member.controller.pod_changed("raftq-0", msgspec.structs.replace(pod, resource_version="9999"))
+    member.controller.pod_changed("raftq-0", replace(pod, resource_version="9999"))
     await asyncio.sleep(0.05)
     assert api.requests.count(("GET", "pods", 200)) == lists, "nothing that matters has changed"
     api.touch("raftq-0", labels={"role": "follower"})
-    member.controller.pod_changed("raftq-0", msgspec.structs.replace(pod, role="follower"))
+    member.controller.pod_changed("raftq-0", replace(pod, role="follower"))
     await api.until(lambda: api.labelled() == {"raftq-0"})
 
 
 async def test_change_is_not_forgotten_if_the_pods_cannot_be_listed(api, members):
-    member = members("raftq-0", msgspec.structs.replace(PATIENT, retry=60, retry_cap=60)).start()
+    member = members("raftq-0", replace(PATIENT, retry=60, retry_cap=60)).start()
     await member.node.lead(5)
     await api.until(lambda: member.controller.lag.count and not member.controller.pending)
     pod = member.controller.state.pods["raftq-0"]
     api.touch("raftq-0", labels={"role": "follower"})
     api.refuse = lambda request: 503
     failures = member.client.requests["GET", "503"]
-    member.controller.pod_changed("raftq-0", msgspec.structs.replace(pod, role="follower"))
+    member.controller.pod_changed("raftq-0", replace(pod, role="follower"))
     await api.until(lambda: member.client.requests["GET", "503"] > failures)
     api.refuse = lambda request: None
     member.controller.pod_changed("raftq-1", member.controller.state.pods["raftq-1"])
@@ -456,7 +457,7 @@ async def test_follower_reads_no_pods_because_of_the_labels_of_others(api, membe
     member = members("raftq-0", PATIENT).start()
     await api.until(lambda: not member.controller.pending and api.role("raftq-0") == "follower")
     pod, lists = member.controller.state.pods["raftq-1"], api.requests.count(("GET", "pods", 200))
-    member.controller.pod_changed("raftq-1", msgspec.structs.replace(pod, role="leader"))
+    member.controller.pod_changed("raftq-1", replace(pod, role="leader"))
     await asyncio.sleep(0.05)
     assert api.requests.count(("GET", "pods", 200)) == lists
 
@@ -598,7 +599,7 @@ def shown(api, name):
 
 
 async def test_leader_that_shuts_down_leaves_its_label_until_the_successor_removes_it(api, members):
-    old, new = (members(name, msgspec.structs.replace(PATIENT, fence=600)).start() for name in VOTERS[:2])
+    old, new = (members(name, replace(PATIENT, fence=600)).start() for name in VOTERS[:2])
     await old.node.lead(5)
     await api.until(lambda: api.labelled() and not old.controller.pending)
     written = old.controller.writes.total()
@@ -613,7 +614,7 @@ async def test_leader_that_shuts_down_leaves_its_label_until_the_successor_remov
 
 
 async def test_transfer_during_a_slow_list_leaves_the_label_to_the_successor(api, members):
-    member = members("raftq-0", msgspec.structs.replace(PATIENT, fence=600, endpoints=600)).start()
+    member = members("raftq-0", replace(PATIENT, fence=600, endpoints=600)).start()
     await member.node.lead(5)
     await api.until(lambda: api.events and not member.controller.pending)
     lists = len(member.listed)
@@ -634,7 +635,7 @@ async def test_transfer_during_a_slow_list_leaves_the_label_to_the_successor(api
 
 
 async def test_transfer_that_begins_after_another_has_succeeded_needs_no_second_fence(api, members):
-    member = members("raftq-0", msgspec.structs.replace(PATIENT, fence=600)).start()
+    member = members("raftq-0", replace(PATIENT, fence=600)).start()
     await member.node.lead(5)
     await api.until(lambda: api.labelled() and not member.controller.pending)
     member.controller.leave_label_to_successor()
@@ -647,15 +648,15 @@ async def test_transfer_that_begins_after_another_has_succeeded_needs_no_second_
 
 @pytest.mark.parametrize("earlier_term", [0, 4, 5])
 async def test_late_watch_event_from_before_the_label_is_not_taken_for_the_fence(api, members, earlier_term):
-    member = members("raftq-0", msgspec.structs.replace(PATIENT, fence=600)).start()
+    member = members("raftq-0", replace(PATIENT, fence=600)).start()
     await member.node.lead(5)
     await api.until(lambda: api.labelled() and not member.controller.pending)
     member.controller.leave_label_to_successor()
     labelled = shown(api, "raftq-0")
 
     def show_as_follower(term):
-        annotations = msgspec.structs.replace(labelled.annotations, term=term)
-        pod = msgspec.structs.replace(labelled, role="follower", annotations=annotations)
+        annotations = replace(labelled.annotations, term=term)
+        pod = replace(labelled, role="follower", annotations=annotations)
         member.controller.pod_changed("raftq-0", pod)
 
     waiting = asyncio.create_task(member.controller.throttle())
@@ -670,7 +671,7 @@ async def test_late_watch_event_from_before_the_label_is_not_taken_for_the_fence
 async def test_label_is_not_left_for_long_nor_beside_a_stopped_application(api, members, fence_s, has_application):
     application = FakeApplication()
     application.promote(5)
-    timings = msgspec.structs.replace(PATIENT, fence=fence_s)
+    timings = replace(PATIENT, fence=fence_s)
     member = members("raftq-0", timings, application=application if has_application else None).start()
     await member.node.lead(5)
     await api.until(lambda: api.labelled())
@@ -860,7 +861,7 @@ async def test_deposed_leader_with_an_unanswered_label_write_does_not_wait_for_a
 
 async def test_deposed_leader_does_not_wait_for_a_slow_list(api, members, monkeypatch):
     """The list has a time limit of one hour when the role changes."""
-    member = members("raftq-0", msgspec.structs.replace(PATIENT, endpoints=600)).start()
+    member = members("raftq-0", replace(PATIENT, endpoints=600)).start()
     await member.node.lead(5)
     await api.until(lambda: api.events and not member.controller.pending)  # the list must be the only request
     with monkeypatch.context() as patched:

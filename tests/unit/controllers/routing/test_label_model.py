@@ -7,7 +7,8 @@ pod still runs. The model relies on two properties of Raft: a term has one leade
 `make soak` runs it with more examples.
 """
 
-import msgspec
+from copy import replace
+
 import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -357,7 +358,7 @@ def test_fence_of_a_possible_leader_cannot_wait(monkeypatch, events, condition):
     can_wait = label_rules._can_wait
 
     def more_can_wait(fence, observed, own, raft):
-        return can_wait(fence, observed, own, msgspec.structs.replace(raft, **condition))
+        return can_wait(fence, observed, own, replace(raft, **condition))
 
     monkeypatch.setattr(label_rules, "_can_wait", more_can_wait)
     model = LabelModel()

@@ -1,11 +1,11 @@
 """The label controller reacts to changes and failures without help from its periodic list, or from a restart."""
 
 import asyncio
+from copy import replace
 from itertools import groupby
 from unittest.mock import AsyncMock
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.controllers.routing.label import LabelTimings
 from raftq_k8s.node.status import TransferCause

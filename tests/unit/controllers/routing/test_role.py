@@ -1,9 +1,9 @@
 """The held label together with the controllers of the label and the routes, on a fake Kubernetes API."""
 
 import asyncio
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.controllers.routing import hold, role
 from raftq_k8s.node.status import Failover

@@ -1,10 +1,10 @@
 """Tests of when the application controller starts and stops the application."""
 
 import asyncio
+from copy import replace
 from functools import partial
 from types import SimpleNamespace
 
-import msgspec
 import pytest
 
 from raftq_k8s.controllers.handover.successors import Successors
@@ -211,7 +211,7 @@ async def test_timeout_of_a_hook_is_logged(caplog, monkeypatch, call, consequenc
     monkeypatch.setattr(controller, "_EXPIRY_MARGIN_S", 0.0)
     async with Scene(stop_timeout=300.0) as scene:
         await until(lambda: scene.controller.state().state == "stopped")
-        scene.controller._timeouts = msgspec.structs.replace(scene.controller._timeouts, start=0.2, announce=0.2)
+        scene.controller._timeouts = replace(scene.controller._timeouts, start=0.2, announce=0.2)
         scene.hook.slow.add(call)
         scene.node.lead(3)
         if call != "start":
@@ -332,7 +332,7 @@ async def test_suspension_waits_longer_for_the_application_than_for_the_commit(m
     async with Scene() as scene:
         scene.node.lead(3)
         await scene.promoted(3)
-        scene.controller._timeouts = msgspec.structs.replace(scene.controller._timeouts, stop=5.0)
+        scene.controller._timeouts = replace(scene.controller._timeouts, stop=5.0)
         scene.hook.wait_stopped = lambda: asyncio.sleep(0.6)
         async with scene.controller.suspended():
             assert scene.controller.state().state == "stopped"

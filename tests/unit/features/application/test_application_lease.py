@@ -1,8 +1,8 @@
 """Tests of the individual decisions of `ApplicationLease`."""
 
 import math
+from copy import replace
 
-import msgspec
 import pytest
 
 from raftq_k8s.features.application.application_lease import (
@@ -30,7 +30,7 @@ def raft(now=0.0, term=5, holder=None, **changes):
     plain = ApplicationView(
         now, term, leader="raftq-0", leads=True, quorum_until=now + 900.0, applied=True, holder=holder
     )
-    return msgspec.structs.replace(plain, **changes)
+    return replace(plain, **changes)
 
 
 def following(now=0.0, term=6, holder=None):
@@ -116,7 +116,7 @@ def test_continued_cluster_waits_for_a_forgotten_holder(first_term, latest_start
     view = raft(term=1005, holder=holder, first_term=first_term, latest_start=latest_start)
     expected = Wait(awaited) if awaited else AcquireLease(1005)
     assert one.next_action(view) == expected
-    assert one.next_action(msgspec.structs.replace(view, now=awaited)) == AcquireLease(1005)
+    assert one.next_action(replace(view, now=awaited)) == AcquireLease(1005)
 
 
 def test_continued_cluster_waits_for_the_stop_timeout_if_it_is_longer():

@@ -1,4 +1,5 @@
-import msgspec
+from copy import replace
+
 import pytest
 
 from raftq_k8s.features.leader_services.candidates import candidates
@@ -23,13 +24,13 @@ def test_slices_that_others_wrote_do_not_count():
 
 
 def test_pod_with_two_ip_families_is_one_candidate():
-    both = msgspec.structs.replace(A, addresses={"IPv4": "10.0.0.1", "IPv6": "fd00::1"})
+    both = replace(A, addresses={"IPv4": "10.0.0.1", "IPv6": "fd00::1"})
     (found,) = candidates([slice_of("orders", both), slice_of("orders", both, address_type="IPv6")]).values()
     assert found.addresses == both.addresses
 
 
 def test_endpoints_that_are_no_pods_do_not_count():
-    machine = msgspec.structs.replace(A, pod=PodReference("vm", "uid-vm", "shop", kind="VirtualMachine"))
+    machine = replace(A, pod=PodReference("vm", "uid-vm", "shop", kind="VirtualMachine"))
     assert names(slice_of("orders", machine)) == []
 
 
@@ -37,7 +38,7 @@ def test_readiness_is_known_although_unready_addresses_are_published():
     published = slice_of("orders", A)
     (endpoint,) = published.endpoints
     conditions = EndpointConditions(ready=True, serving=False)
-    unready = msgspec.structs.replace(published, endpoints=(msgspec.structs.replace(endpoint, conditions=conditions),))
+    unready = replace(published, endpoints=(replace(endpoint, conditions=conditions),))
     (found,) = candidates([unready]).values()
     assert not found.serving
 
@@ -45,8 +46,8 @@ def test_readiness_is_known_although_unready_addresses_are_published():
 def test_missing_conditions_mean_ready():
     listed = slice_of("orders", A)
     (endpoint,) = listed.endpoints
-    bare = msgspec.structs.replace(endpoint, conditions=EndpointConditions())
-    (found,) = candidates([msgspec.structs.replace(listed, endpoints=(bare,))]).values()
+    bare = replace(endpoint, conditions=EndpointConditions())
+    (found,) = candidates([replace(listed, endpoints=(bare,))]).values()
     assert (found.serving, found.terminating) == (True, False)
 
 

@@ -1,6 +1,6 @@
 import math
+from copy import replace
 
-import msgspec
 import pytest
 
 from raftq_k8s.features.leader_services.decision import (
@@ -325,7 +325,7 @@ def test_leader_is_introduced_to_an_agent_that_does_not_lead():
 
 
 def test_pod_without_a_tcp_port_is_believed_to_work():
-    silent = msgspec.structs.replace(OLD, ports=())
+    silent = replace(OLD, ports=())
     decider = Decider()
     decider.observe(seen(silent, silent, NEW), 0.0)
     assert decider.works(0.0)

@@ -1,3 +1,5 @@
+from copy import replace
+
 import msgspec
 import pytest
 
@@ -134,7 +136,7 @@ def test_ports_with_other_names_are_named(snapshot):
 
 
 def test_port_with_another_protocol_is_named_with_it(snapshot):
-    udp = msgspec.structs.replace(leader_service(), ports=(ServicePort("http", "UDP"),))
+    udp = replace(leader_service(), ports=(ServicePort("http", "UDP"),))
     with pytest.raises(InvalidService) as raised:
         route_ports(udp, pod("a"))
     snapshot(str(raised.value))
@@ -153,7 +155,7 @@ def test_port_with_another_protocol_is_named_with_it(snapshot):
 )
 def test_advice_names_clients_that_do_not_reach_the_service(fields, is_advised, snapshot):
     described = service("orders-leader", leader_of="orders")
-    described = msgspec.structs.replace(described, spec=msgspec.structs.replace(described.spec, **fields))
+    described = replace(described, spec=replace(described.spec, **fields))
     advice = advise(LeaderService.of(described), described, {"a": pod("a")})
     assert (advice is not None) == is_advised
     if is_advised:

@@ -13,8 +13,8 @@ By hand, for many histories:
 import random
 import sys
 from collections import Counter
+from copy import replace
 
-import msgspec
 import pytest
 
 from raftq_k8s.controllers.pod_model import LeaderAnnotations
@@ -84,7 +84,7 @@ class Api:
         annotations = patch["metadata"]["annotations"]
         assert LeaderAnnotations.of(meta).term <= int(annotations["raftq.io/term"]), "a newer leader was overruled"
         changed = EndpointSlice(
-            msgspec.structs.replace(meta, resource_version=self._next(), annotations=annotations),
+            replace(meta, resource_version=self._next(), annotations=annotations),
             endpoints=patch["endpoints"],
             ports=patch.get("ports", ()),
         )

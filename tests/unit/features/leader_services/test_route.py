@@ -1,3 +1,5 @@
+from copy import replace
+
 import msgspec
 import pytest
 
@@ -19,9 +21,9 @@ def written(*pods, term=5, cluster="cluster", release="infra/raftq", labels=NO_B
     """The slice as an agent wrote it."""
     found = slice_of("orders-leader", name=NAME, managed_by="raftq")
     annotations = {"raftq.io/term": str(term), "raftq.io/cluster": cluster, "raftq.io/release": release}
-    meta = msgspec.structs.replace(found.metadata, annotations=annotations, labels=found.metadata.labels | labels)
+    meta = replace(found.metadata, annotations=annotations, labels=found.metadata.labels | labels)
     endpoints = tuple(end for each in pods for end in DesiredRoute(each).endpoints("IPv4"))
-    return msgspec.structs.replace(found, metadata=meta, endpoints=endpoints)
+    return replace(found, metadata=meta, endpoints=endpoints)
 
 
 def writes(observed, to, address_types=("IPv4",), change=None):
@@ -52,7 +54,7 @@ def test_address_is_replaced_and_the_pod_owns_the_slice():
 
 
 def test_unready_pod_is_written_as_ready_so_that_clients_reach_it():
-    unready = msgspec.structs.replace(A, serving=False, terminating=True)
+    unready = replace(A, serving=False, terminating=True)
     (write,) = writes([written()], unready)
     (endpoint,) = msgspec.to_builtins(write.endpoints)
     assert endpoint["conditions"] == {"ready": True}

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from copy import replace
 from unittest.mock import Mock
 
 import msgspec
@@ -50,14 +51,14 @@ class Shop:
         address = f"127.0.0.{len(self.pods) + 2}"
         self._programs[name] = server = await asyncio.start_server(lambda *_: None, address, 0)
         port = EndpointPort("http", server.sockets[0].getsockname()[1])
-        self.pods[name] = msgspec.structs.replace(pod(name, ports=(port,), **fields), addresses={"IPv4": address})
+        self.pods[name] = replace(pod(name, ports=(port,), **fields), addresses={"IPv4": address})
         self.publish()
 
     def crash(self, name):
         self._programs.pop(name).close()
 
     def change(self, name, **fields):
-        self.pods[name] = msgspec.structs.replace(self.pods[name], **fields)
+        self.pods[name] = replace(self.pods[name], **fields)
         self.publish()
 
     def delete(self, name):
@@ -216,8 +217,8 @@ async def test_working_pod_that_another_agent_has_just_chosen_is_kept(shop):
         await shop.start(name)
     shown = msgspec.convert(shop.api.slices["orders-leader-raftq-ipv4"], EndpointSlice)
     written = slice_of("orders-leader", shop.pods["c"], name=shown.metadata.name, ports=shop.pods["c"].ports)
-    metadata = msgspec.structs.replace(shown.metadata, resource_version="later")
-    shop.api.slices[shown.metadata.name] = msgspec.to_builtins(msgspec.structs.replace(written, metadata=metadata))
+    metadata = replace(shown.metadata, resource_version="later")
+    shop.api.slices[shown.metadata.name] = msgspec.to_builtins(replace(written, metadata=metadata))
     shop.crash("a")
     await shop.node.lead(7)
     shop.controller.enqueue()
@@ -470,7 +471,7 @@ async def test_route_of_an_ip_family_that_the_service_has_no_more_does_not_count
     await shop.start("b")
     left = slice_of("orders-leader", shop.pods["a"], name="orders-leader-raftq-ipv6", managed_by="raftq")
     shop.create(service("orders-leader", leader_of="orders", ip_families=("IPv4",)))
-    left = msgspec.structs.replace(left, address_type="IPv6")
+    left = replace(left, address_type="IPv6")
     shop.api.slices[left.metadata.name] = msgspec.to_builtins(left)
     shop.cache.update(left)
     await shop.api.until(lambda: shop.controller.status().spares)

@@ -1,7 +1,7 @@
+from copy import replace
 from datetime import timedelta
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.features.leases.expiry import HolderHistory
 from raftq_k8s.features.leases.proof import Refusal

@@ -1,8 +1,8 @@
 """Tests of the election coordinator's individual decisions. `test_every_history.py` tests orders of events."""
 
 import random
+from copy import replace
 
-import msgspec
 import pytest
 
 from raftq_k8s.features import lease
@@ -156,7 +156,7 @@ def test_cluster_waits_for_programs_that_its_log_may_lack(first_term, awaited):
 @pytest.mark.parametrize(("lease", "awaited"), [(5000, USUAL_LEASE), (45_000, 45_000.0), (FOREVER, USUAL_LEASE)])
 def test_new_cluster_waits_for_a_program_like_the_next_one(lease, awaited):
     leader = Member(ElectionTable()).lead(term=1)
-    leader.join(msgspec.structs.replace(ANNA, stops_within_ms=lease))
+    leader.join(replace(ANNA, stops_within_ms=lease))
     assert leader.propose() == awaited
 
 
@@ -164,7 +164,7 @@ def test_new_cluster_waits_for_programs_with_longer_leases(leader):
     """The agents were reinstalled without their volumes, and then their leader changes."""
     ends_at = leader.renew(leader.start()).lease_ms
     new = Member(ElectionTable()).lead(term=1)
-    new.join(msgspec.structs.replace(BERT, stops_within_ms=LEASE // 2), MAIL)
+    new.join(replace(BERT, stops_within_ms=LEASE // 2), MAIL)
     started_at = new.propose(MAIL)
     new.at(started_at).commit(new.propose(MAIL))
     successor = Member(new.table).lead(term=2, now=started_at)
@@ -194,7 +194,7 @@ def test_slow_candidates_get_more_time_each(leader):
     now, grant_timeouts = 0.0, []
     for candidate in (ANNA, BERT, CARL, ANNA, BERT, CARL):
         other = CARL if candidate is BERT else BERT
-        leader.at(now).start(msgspec.structs.replace(candidate, key_digest=b"%f" % now))
+        leader.at(now).start(replace(candidate, key_digest=b"%f" % now))
         leader.join(other)
         grant_timeouts.append(leader.propose() - now)
         leader.coordinator.leave(ORDERS, other.key_digest)
@@ -217,7 +217,7 @@ def test_chosen_candidate_whose_start_was_to_be_replaced_waits_like_others(leade
 
 def test_candidate_learns_what_the_log_says_of_it(leader):
     token = leader.run()
-    next_instance = msgspec.structs.replace(ANNA, key_digest=b"next")
+    next_instance = replace(ANNA, key_digest=b"next")
     assert leader.join(ANNA) == Grant(token)
     assert leader.join(next_instance) == PreviousStart(token)
     assert leader.join(BERT) is None
@@ -273,7 +273,7 @@ def test_end_needs_a_proof(leader, proof):
 
 
 def test_program_without_a_container_has_no_next_instance(leader):
-    token = leader.start(msgspec.structs.replace(ANNA, container=""))
+    token = leader.start(replace(ANNA, container=""))
     with pytest.raises(Refused, match="neither its `key` nor its `container`"):
         leader.end(token, container="")
 
@@ -313,14 +313,14 @@ def test_wrapper_is_told_once_at_once_that_its_program_is_moved(leader):
 def test_refused_move_names_a_pod_with_several_candidates_once(leader):
     leader.run()
     leader.join(BERT)
-    leader.join(msgspec.structs.replace(BERT, key_digest=b"second worker"))
+    leader.join(replace(BERT, key_digest=b"second worker"))
     with pytest.raises(Refused) as raised:
         leader.coordinator.move(leader.table, ORDERS, "elsewhere")
     assert str(raised.value).count(BERT.pod) == 1
 
 
 def test_program_that_goes_on_without_agents_is_released_by_a_person_alone(leader, snapshot):
-    keeps = msgspec.structs.replace(ANNA, stops_within_ms=FOREVER)
+    keeps = replace(ANNA, stops_within_ms=FOREVER)
     token = leader.start(keeps)
     assert leader.renew(token).lease_ms > 0.8 * FOREVER
     leader.join(BERT)
@@ -372,7 +372,7 @@ def time_between_programs(seed, *, counts_from_answer=False):
     asked_at = answered_at - rng.choice((0.0, 5.0, 900.0))
     leader = Member().lead(term=3, now=leader_clock.read(0.0))
     token = leader.start()
-    leader.raft = msgspec.structs.replace(leader.raft, now=leader_clock.read(answered_at), quorum_until=quorum_until)
+    leader.raft = replace(leader.raft, now=leader_clock.read(answered_at), quorum_until=quorum_until)
     renewal = leader.renew(token)
     counted_from = answered_at + 900.0 if counts_from_answer else asked_at
     ends_at = wrapper_clock.time(wrapper_clock.read(counted_from) + renewal.lease_ms)
@@ -392,7 +392,7 @@ def test_each_part_of_the_time_is_needed(monkeypatch):
     renew = ElectionCoordinator.renew
 
     def ignores_the_quorum(coordinator, raft, *arguments):
-        return renew(coordinator, msgspec.structs.replace(raft, quorum_until=1e9), *arguments)
+        return renew(coordinator, replace(raft, quorum_until=1e9), *arguments)
 
     with monkeypatch.context() as patch:
         patch.setattr(ElectionCoordinator, "renew", ignores_the_quorum)

@@ -7,9 +7,9 @@ agents are reinstalled. Time passes in steps of half a lease, so clock rates and
 `test_election_histories.py`.
 """
 
+from copy import replace
 from typing import NamedTuple
 
-import msgspec
 import pytest
 
 from raftq_k8s.features.lease import RaftView
@@ -200,9 +200,7 @@ class World:
         coordinator.observe(raft)
         decided = decision(coordinator, raft, table)
         # The waiting list is rebuilt by the next request, and only determines which start is tried.
-        election = msgspec.structs.replace(
-            coordinator.elections.get(NAME, Election()), waiting=(), last_pod=None, unclaimed_grants=0
-        )
+        election = replace(coordinator.elections.get(NAME, Election()), waiting=(), last_pod=None, unclaimed_grants=0)
         pending = decided if isinstance(decided, ElectionProposal) else agent.pending
         agent = agent._replace(leadership=coordinator.leadership, election=election, pending=pending)
         return state._replace(agents=put(state.agents, position, agent)), decided
@@ -306,7 +304,7 @@ class RolloutWorld(World):
 def aged(value, *times):
     """Return the value as it is one tick later. All times are relative to the present."""
     earlier = {name: getattr(value, name) for name in times}
-    return msgspec.structs.replace(
+    return replace(
         value, **{name: time if time == NEVER else max(time - TICK, EARLIEST) for name, time in earlier.items()}
     )
 

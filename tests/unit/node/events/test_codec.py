@@ -1,6 +1,7 @@
 """Messages as dicts of the contract's four events: nothing is lost on the way, and malformed dicts are typed errors."""
 
 import json
+from copy import replace
 from typing import Any, get_args
 
 import msgspec
@@ -181,6 +182,6 @@ def test_message_in_the_wrong_event_is_a_bad_message(event: RaftEvent) -> None:
 
 def test_handshake_for_another_process_is_a_bad_message() -> None:
     event, payload = encode(SENDER, HandshakeRequest(HELLO), Term(3), RaftNode(B), 200.0)
-    other = msgspec.to_builtins(msgspec.structs.replace(SENDER, boot=BootId("another")))
+    other = msgspec.to_builtins(replace(SENDER, boot=BootId("another")))
     with pytest.raises(BadMessage):
         decode(event, {**payload, "sender": other})

@@ -1,9 +1,9 @@
 """`raftq status` and `raftq doctor` give the remedy for members that are excluded for an old copy of a volume."""
 
 import re
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
 from raftq_k8s.cli.common.findings import Severity

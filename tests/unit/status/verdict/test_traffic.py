@@ -3,8 +3,9 @@
 `tests/monitoring/test_verdicts.py` has the table of situations.
 """
 
+from copy import replace
+
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
 from raftq_k8s.node.status import MemberStatus, RaftRole

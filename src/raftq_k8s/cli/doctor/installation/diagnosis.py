@@ -6,9 +6,8 @@ a pod cannot be scheduled because its volume is missing, only the missing volume
 
 import shlex
 from collections.abc import Iterator, Sequence
+from copy import replace
 from typing import Final, NamedTuple
-
-from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.installations import AGENT, agent_variable, label_key_of

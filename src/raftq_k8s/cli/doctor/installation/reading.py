@@ -8,9 +8,8 @@ import asyncio
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
-
-import msgspec
+from copy import replace
+from typing import Any
 
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL, installation_of, list_installed
 from raftq_k8s.cli.doctor.installation.backups import Backups, is_backup
@@ -51,8 +50,6 @@ from raftq_k8s.kube.resources import (
 
 _LOG_LINES = 50
 
-T = TypeVar("T")
-
 
 class ReleaseReader:
     def __init__(self, api: RemoteClient, release: str | None) -> None:
@@ -80,7 +77,7 @@ class ReleaseReader:
         if any(release.is_sidecar for release in releases):
             with suppress(KubeError):
                 budgets = await self._api.list(DISRUPTION_BUDGETS)
-                releases = [msgspec.structs.replace(release, budgets=budgets) for release in releases]
+                releases = [replace(release, budgets=budgets) for release in releases]
         elsewhere: tuple[str, ...] = ()
         if not releases:
             elsewhere = await self._find_elsewhere()
@@ -120,7 +117,7 @@ class ReleaseReader:
             self._list(VOLUME_CLAIMS, self._release), self._list(EVENTS, everything=True), self._list_storage_classes()
         )
         return [
-            msgspec.structs.replace(
+            replace(
                 release,
                 claims=tuple(each for each in claims if installation_of(each.metadata) == release.name),
                 unlisted_pods=await self._find_pods(release.missing_pods),
@@ -195,7 +192,7 @@ class ReleaseReader:
         named = ((installation_of(each.metadata, each.spec.selector.match_labels), each) for each in sets)
         return [(name, each) for name, each in named if not self._release or name == self._release]
 
-    async def _list(
+    async def _list[T](
         self, resource: Resource[T], release: str | None = None, *, everything: bool = False
     ) -> tuple[T, ...]:
         """List one kind of object in the namespace: those of `release`, of all raftq releases, or `everything`.

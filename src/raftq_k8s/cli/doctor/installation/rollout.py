@@ -9,10 +9,9 @@ cannot run, only deleting their pods ends the wait.
 """
 
 from collections.abc import Collection
+from copy import replace
 from datetime import datetime
 from typing import Final
-
-from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.installations import AGENT

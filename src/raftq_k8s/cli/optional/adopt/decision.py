@@ -7,9 +7,8 @@ raised. A Deployment that is already adopted may get an update instead (`update.
 """
 
 from collections.abc import Iterator, Sequence
+from copy import replace
 from typing import Final, NamedTuple
-
-import msgspec
 
 from raftq_k8s.cli.common.suggestions import kubectl_in
 from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
@@ -252,7 +251,7 @@ def _with_own_ca(agents: AgentsInfo, deployment: Manifest) -> AgentsInfo:
     """Return `agents` with the source of the CA certificate that the user has chosen earlier, if there is one."""
     for volume in deployment["spec"]["template"]["spec"].get("volumes") or ():
         if agents.has_tls and volume["name"] == "raftq" and "projected" in volume:
-            return msgspec.structs.replace(agents, ca=choose_ca(agents.ca, volume["projected"].get("sources") or ()))
+            return replace(agents, ca=choose_ca(agents.ca, volume["projected"].get("sources") or ()))
     return agents
 
 
@@ -283,7 +282,7 @@ def _complete_program(given: AdoptedProgram, original: Manifest, record: Record 
         return given
     recorded = recorded_program(original, record)
     program = given if given.has_command else recorded
-    return msgspec.structs.replace(program, stop_signal=given.stop_signal or recorded.stop_signal)
+    return replace(program, stop_signal=given.stop_signal or recorded.stop_signal)
 
 
 def _choose_container(found: WorkloadSnapshot, original: Manifest, container: str | None, record: Record | None) -> str:

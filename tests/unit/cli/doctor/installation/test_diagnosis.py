@@ -2,10 +2,10 @@
 
 import os
 import re
+from copy import replace
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.cli.common.suggestions import KubeContext
 from raftq_k8s.cli.doctor.installation.diagnosis import diagnose

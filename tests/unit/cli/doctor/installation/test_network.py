@@ -1,9 +1,9 @@
 """`raftq doctor` names the NetworkPolicies that block the agents, and the rules that are missing."""
 
 import re
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.installation.diagnosis import diagnose

@@ -1,8 +1,9 @@
 """What the doctor says in each phase of `raftq salvage` and `raftq rebuild`."""
 
+from copy import replace
+
 import msgspec
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.installation.diagnosis import diagnose

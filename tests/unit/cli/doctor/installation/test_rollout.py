@@ -3,10 +3,10 @@
 A stalled rollout is explained, and no suggested deletion can cost the quorum.
 """
 
+from copy import replace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor import command

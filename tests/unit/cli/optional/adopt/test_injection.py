@@ -1,12 +1,12 @@
 """The wrapper is added to a Deployment, and removed again."""
 
 import re
+from copy import replace
 from pathlib import Path
 
 import kubernetes_validate
 import pytest
 import yaml
-from msgspec.structs import replace
 
 from raftq_k8s.cli.optional.adopt.agents_ca import ConfigMapKey
 from raftq_k8s.cli.optional.adopt.injection import (

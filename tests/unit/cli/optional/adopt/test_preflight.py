@@ -1,9 +1,9 @@
 """Each check of `raftq adopt` refuses, warns or stays silent, as the manifest and its neighbors require."""
 
+from copy import replace
 from decimal import Decimal
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.cli.optional.adopt.checks.proposal import ProposedAdoption
 from raftq_k8s.cli.optional.adopt.injection import AgentsInfo, find_container

@@ -1,8 +1,8 @@
 """`raftq adopt --print` shows the live values, and leaves out only what Kubernetes would add again."""
 
 import json
+from copy import replace
 
-import msgspec
 import pytest
 
 from raftq_k8s.cli.optional.adopt.injection import (
@@ -55,7 +55,7 @@ def test_adopted_deployment_keeps_the_wrapper_that_runs():
 
 def test_interrupted_adoption_is_printed_as_planned():
     plan = plan_for(deployment())
-    record = msgspec.structs.replace(read_record(plan.adopted), change="a-1")
+    record = replace(read_record(plan.adopted), change="a-1")
     stopped = with_record(merge(plan.adopted, {"spec": {"replicas": 0}}), record)
     assert adopted_source(plan, stopped)["spec"]["replicas"] == 2
 

@@ -1,9 +1,10 @@
 """An adopted Deployment gets TLS, a new CA, trials or another stop signal, and stays in its election."""
 
+from copy import replace
+
 import kubernetes_validate
 import pytest
 import yaml
-from msgspec.structs import replace
 
 from raftq_k8s.cli.optional.adopt.agents_ca import CA_ANNOTATION, ConfigMapKey
 from raftq_k8s.cli.optional.adopt.decision import Choices, decide, decide_again, decide_removal, decide_update

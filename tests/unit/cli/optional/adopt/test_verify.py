@@ -2,9 +2,9 @@
 
 import json
 import re
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from raftq_k8s.cli.optional.adopt.decision import Choices, decide, decide_removal
 from raftq_k8s.cli.optional.adopt.injection import AgentsInfo, election_of, find_container
