@@ -30,7 +30,7 @@ COMPILER = ["ziglang; platform_machine == 'x86_64' or platform_machine == 'aarch
 UNCAPPED = ["cryptography>=49; sys_platform != 'darwin' or platform_machine != 'x86_64'"]
 """uv prefers one version for all platforms, so the limit for Intel Macs would otherwise hold back the image too."""
 COMPILE = [str(Path(sys.prefix, "bin", "uv")), "pip", "compile", "--quiet"]
-PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
+PYTHONS = ("3.15",)
 ALL_SECTIONS = ("runtime", "build", "development", "kubectl")
 PLATFORMS = {
     "x86_64-manylinux_2_28": ALL_SECTIONS,
