@@ -2,7 +2,7 @@
 # raftq-0 -- raftq status`). The folder /raftq is a self-contained copy of `raftq run` for use in images without Python.
 # To build the image, run:
 #
-#     docker build --tag localhost/raftq:0.15.0 --build-arg COMMIT=$(git rev-parse HEAD) .
+#     docker build --tag localhost/raftq:0.16.0 --build-arg COMMIT=$(git rev-parse HEAD) .
 #
 # `COMMIT` is optional, and is only displayed, for example by `raftq --version`. `PYTHON_IMAGE` selects another base
 # image, which needs Python 3.11 or later.

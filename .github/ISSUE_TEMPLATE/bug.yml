@@ -32,6 +32,6 @@ body:
     attributes:
       label: Versions
       description: Give your versions of raftq and Python, and of Kubernetes if you use it.
-      placeholder: raftq 0.15.0 (1a2b3c4), Python 3.15, Kubernetes 1.33
+      placeholder: raftq 0.16.0 (1a2b3c4), Python 3.15, Kubernetes 1.33
     validations:
       required: true

@@ -9,4 +9,4 @@ configurations:
 images:
   - name: localhost/raftq
     newName: localhost/raftq
-    newTag: 0.15.0
+    newTag: 0.16.0

@@ -23,7 +23,7 @@ spec:
       # before the application can make the root private again. It only prints the version.
       initContainers:
         - name: raftq-volume
-          image: localhost/raftq:0.15.0
+          image: localhost/raftq:0.16.0
           args: [--version]
           # The agent's values, so that the pod needs no more resources and satisfies the same quotas.
           resources:

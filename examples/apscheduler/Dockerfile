@@ -1,4 +1,4 @@
-ARG RAFTQ_IMAGE=localhost/raftq:0.15.0
+ARG RAFTQ_IMAGE=localhost/raftq:0.16.0
 ARG PYTHON_IMAGE=python:3.15-slim
 FROM ${RAFTQ_IMAGE} AS raftq
 

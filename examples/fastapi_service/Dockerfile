@@ -1,5 +1,5 @@
 # The package raftq_k8s is not on PyPI, so this image builds on the raftq image, which has it in /opt/raftq.
-ARG RAFTQ_IMAGE=localhost/raftq:0.15.0
+ARG RAFTQ_IMAGE=localhost/raftq:0.16.0
 FROM ${RAFTQ_IMAGE}
 USER root
 RUN pip --python /opt/raftq/bin/python install --no-cache-dir --quiet fastapi uvicorn

@@ -6,8 +6,8 @@
 # If your program is not written in Python, start from its own image, and run `/raftq/raftq run …` after adding this
 # line:
 #
-#     COPY --from=localhost/raftq:0.15.0 /raftq /raftq
-ARG RAFTQ_IMAGE=localhost/raftq:0.15.0
+#     COPY --from=localhost/raftq:0.16.0 /raftq /raftq
+ARG RAFTQ_IMAGE=localhost/raftq:0.16.0
 FROM ${RAFTQ_IMAGE}
 COPY worker.py /app/
 ENTRYPOINT []

@@ -11,7 +11,7 @@ spec:
     spec:
       containers:
         - name: web
-          image: localhost/raftq:0.15.0 # the raftq image that you built, or any other image with Python
+          image: localhost/raftq:0.16.0 # the raftq image that you built, or any other image with Python
           command: [sh, -c, "mkdir /tmp/w; cd /tmp/w; hostname > index.html; exec python3 -m http.server 8080"]
           resources: {requests: {cpu: 50m}}
           readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}

@@ -3,7 +3,7 @@
 extraContainers:
   - name: web
     # The agents' image contains Python and aiohttp.
-    image: localhost/raftq:0.15.0
+    image: localhost/raftq:0.16.0
     command: [/opt/raftq/bin/python, /app/server.py]
     ports:
       - name: web

@@ -1,5 +1,5 @@
 # The candidates that `python -m benchmarks cluster lead` compares.
-ARG RAFTQ_IMAGE=localhost/raftq:0.15.0
+ARG RAFTQ_IMAGE=localhost/raftq:0.16.0
 FROM ${RAFTQ_IMAGE}
 USER 0:0
 # The image's virtual environment has no pip, so the base image's pip installs into it.

@@ -2,8 +2,8 @@ apiVersion: v2
 name: raftq
 description: "The pods elect a leader with Raft and replicate its state, and Services route to the leader's pod."
 type: application
-version: 0.15.0
-appVersion: 0.15.0
+version: 0.16.0
+appVersion: 0.16.0
 # persistentVolumeClaimRetentionPolicy is on by default from 1.27 on.
 kubeVersion: ">=1.27.0-0"
 keywords: [raft, leader-election, consensus, statefulset]

@@ -5,7 +5,7 @@ namespace: shop
 resources: [store.yaml]
 components: [raftq-sidecar]
 images:
-  - {name: localhost/raftq, newName: registry.example.org/raftq, newTag: 0.15.0}
+  - {name: localhost/raftq, newName: registry.example.org/raftq, newTag: 0.16.0}
 patches:
   # The agents find each other through the Service in the StatefulSet's serviceName, even in unready pods.
   - patch: |

@@ -1,6 +1,6 @@
 # Programs that print `begins`, and after their SIGTERM `ends`, if they could finish what they had begun. They finish it
 # when the file /tmp/finish is there.
-ARG RAFTQ_IMAGE=localhost/raftq:0.15.0
+ARG RAFTQ_IMAGE=localhost/raftq:0.16.0
 ARG PYTHON_IMAGE=python:3.15-slim
 FROM ${RAFTQ_IMAGE} AS raftq
 
