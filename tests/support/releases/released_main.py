@@ -17,9 +17,9 @@ from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import GIT, HISTORY
 from tools.release.archive import unpack
 
-RELEASE = "46562725"
+RELEASE = "1a78caaa"
 """The commit from which a cluster must upgrade, and to which it must roll back."""
-RELEASE_VERSION = "0.14.1"
+RELEASE_VERSION = "0.15.0"
 MIXED = [pytest.param((RELEASE, None), id="released-current"), pytest.param((None, RELEASE), id="current-released")]
 """The commits of a program and of the agent that it uses. `None` is the current code."""
 
