@@ -5,7 +5,7 @@
 #     docker build --tag localhost/raftq:0.16.0 --build-arg COMMIT=$(git rev-parse HEAD) .
 #
 # `COMMIT` is optional, and is only displayed, for example by `raftq --version`. `PYTHON_IMAGE` selects another base
-# image, which needs Python 3.11 or later.
+# image, which needs Python 3.15 or later.
 ARG PYTHON_IMAGE=python:3.15-slim
 
 FROM ${PYTHON_IMAGE} AS launcher

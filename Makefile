@@ -1,12 +1,13 @@
-# `make demo`, `make check` and `make test` need only make and Python 3.11 or later. They install the packages that
+# `make demo`, `make check` and `make test` need only make and Python 3.15 or later. They install the packages that
 # constraints.txt pins into .venv, and need the network again only when that file or pyproject.toml changes.
 
 PYTHON ?= python3
 MINUTES ?= 10
 IMAGE ?= localhost/raftq:$(shell sed -n 's/^appVersion: *//p' deploy/helm/raftq/Chart.yaml)
 PROCESSORS := $(shell getconf _NPROCESSORS_ONLN)
-# Each interpreter has its own stamp file, so `make test PYTHON=python3.13` recreates .venv with that interpreter.
+# Each interpreter has its own stamp file, so `make test PYTHON=python3.15` recreates .venv with that interpreter.
 CREATED = .venv/created-by-$(notdir $(PYTHON))
+CLUSTER = python=$$(.ci/find-python $(PYTHON)) && "$$python" -m tests.cluster
 PIP_INSTALL = .venv/bin/pip --disable-pip-version-check install --quiet --no-deps
 PYTEST = .venv/bin/pytest
 # Tests marked `xdist_group` share agents, so they run in one process. There are more processes than processors, because
@@ -82,10 +83,10 @@ lock: .venv/dev.stamp ## update constraints.txt to the newest allowed versions, 
 	.venv/bin/python .ci/lock.py
 
 cluster-up: ## start a three-node Kubernetes cluster with faults on this machine (needs root and Debian 12)
-	@$(PYTHON) -m tests.cluster up $(ARGS)
+	@$(CLUSTER) up $(ARGS)
 
 cluster-down: ## remove that cluster, and keep its downloads
-	@$(PYTHON) -m tests.cluster down
+	@$(CLUSTER) down
 
 e2e: .venv/dev.stamp ## test each feature once on the Kubernetes cluster of KUBECONFIG (see tests/README.md)
 	PATH="$$PATH:$(CURDIR)/.venv/bin" $(PYTEST) tests/e2e $(ARGS)
@@ -154,7 +155,8 @@ release: .venv/dev.stamp ## push the image and chart to REGISTRY=HOST/OWNER, and
 clean: ## remove .venv, build/, dist/ and the caches of the test tools
 	rm -rf .venv build dist .coverage .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
-$(CREATED):
+# When the project moves to a later Python, the environment of the earlier one is replaced.
+$(CREATED): .python-version
 	@.ci/create-venv $(PYTHON)
 	@touch $@
 
