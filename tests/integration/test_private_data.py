@@ -2,9 +2,7 @@
 
 import asyncio
 import contextlib
-import itertools
 from collections.abc import AsyncIterator
-from typing import NamedTuple
 
 import aiohttp
 import pytest
@@ -13,12 +11,11 @@ from raftq_k8s.agent.features import OPERATIONS
 from raftq_k8s.client import Client
 from tests.support.agents.labelled_cluster import labelled_cluster
 from tests.support.agents.shared_agents import LONG_TIMEOUTS
+from tests.support.api.route_walk import FEATURES, KEY, STREAM_S, VALUE, Exchange, walk
 
 pytestmark = pytest.mark.slow
 
 TOKEN = "open-sesame"
-KEY, VALUE = "privatekey7c1e", "privatevalue90bd"
-"""They are alphanumeric, so that the encodings of URLs, JSON and metrics leave them unchanged."""
 
 OPEN = {
     *("GET /livez", "GET /startupz", "GET /readyz", "GET /is-leader", "GET /is-follower"),
@@ -40,53 +37,6 @@ CHANGES_OR_ADMINISTERS = {
 FOR_CANDIDATES = {f"POST /v1/elections/{{name}}/{action}" for action in ("join", "renew", "stopped")}
 """Their handlers check the caller themselves, with a pod's token or the key of a lease."""
 
-_FEATURES = (
-    *("--application-mode", "exclusive", "--application-status-source", "put"),
-    *("--application-stop-timeout-ms", "20000"),
-    *("--leader-services", "default", "--release-leases", "default/other"),
-)
-_QUERIES = (
-    {},
-    {"redirect": "1"},
-    {"prefix": "", "consistency": "local"},
-    {"prefix": "", "after": "0"},
-    {"look": "1", "once": "1"},
-)
-_STREAM_S = 2.0
-
-
-class Exchange(NamedTuple):
-    route: str
-    method: str
-    statuses: list[int]
-    """The status of each redirect, and then that of the last response."""
-    received: bytes
-    """The status lines, headers and bodies of all these responses."""
-
-
-async def exchange(
-    http: aiohttp.ClientSession, server: str, route: str, method: str, query: dict[str, str]
-) -> Exchange:
-    path = route.split()[1].format(key=KEY, session="1", name="app.js" if "/ui/" in route else "jobs")
-    body = None if method in ("GET", "HEAD") else b"{}"
-    async with http.request(method, server + path, params=query, data=body) as response:
-        responses = (*response.history, response)
-        received = b"".join(f"{each.status} {each.reason} {each.raw_headers}".encode() for each in responses)
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_STREAM_S if response.content_type == "text/event-stream" else None):
-                async for chunk in response.content.iter_any():
-                    received += chunk
-    return Exchange(route, method, [each.status for each in responses], received)
-
-
-async def walk(servers: list[str], routes: set[str], headers: dict[str, str]) -> list[Exchange]:
-    """Send each route's requests to each server. A GET route also gets HEAD."""
-    methods = [(route, route.split()[0]) for route in routes]
-    methods += [(route, "HEAD") for route, method in methods if method == "GET"]
-    async with aiohttp.ClientSession(headers=headers) as http:
-        cases = itertools.product(servers, methods, _QUERIES)
-        return await asyncio.gather(*(exchange(http, server, *method, query) for server, method, query in cases))
-
 
 def routes_revealing(text: str, exchanges: list[Exchange]) -> set[str]:
     return {each.route for each in exchanges if text.encode() in each.received}
@@ -98,7 +48,7 @@ async def writing(client: Client) -> AsyncIterator[None]:
 
     async def write() -> None:
         while True:
-            await asyncio.sleep(_STREAM_S / 8)
+            await asyncio.sleep(STREAM_S / 8)
             await client.put(KEY, VALUE)
 
     await client.put(KEY, VALUE)
@@ -116,7 +66,7 @@ def test_every_route_has_a_decided_access():
 
 async def test_no_route_reveals_a_key_or_value_without_the_token(tmp_path):
     (tmp_path / "token").write_text(TOKEN)
-    arguments = ("--token-file", str(tmp_path / "token"), *_FEATURES, *LONG_TIMEOUTS)
+    arguments = ("--token-file", str(tmp_path / "token"), *FEATURES, *LONG_TIMEOUTS)
     async with labelled_cluster(tmp_path, *arguments) as (cluster, _):
         leader = await cluster.leader()
         follower = next(agent for agent in cluster.agents if agent is not leader)
