@@ -10,8 +10,8 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from raftq_k8s.cli.common.suggestions import KubeContext, selected
 from raftq_k8s.cli.kubeconfig.client import RemoteClient
-from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
 from raftq_k8s.cli.optional.adopt.agents_ca import ConfigMapKey
 from raftq_k8s.cli.optional.adopt.injection import AdoptedProgram, AgentsInfo, wrapper_patch
 from raftq_k8s.cli.optional.adopt.patches import merge
@@ -22,6 +22,7 @@ from tests.support.agents.agent_process import run_command
 from tests.support.agents.labelled_cluster import create_pods
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.cli.fake_pods_api import FakePodsApi, identity, kubeconfig, pod
+from tests.support.cli.fixtures import selecting
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.prerequisites import HISTORY
 from tests.support.releases.released_main import RELEASE, variables_of
@@ -113,9 +114,9 @@ class Installation:
         with self.kubeconfig(has_tls=True) as (api, config):
             metadata = identity("raftq") | {"labels": api.pods[0]["metadata"]["labels"]}
             api.lists["services"] = [{"metadata": metadata, "spec": {"ports": [{"name": "http", "port": 7480}]}}]
-            options = ClusterOptions(kubeconfig=config, namespace="shop")
-            async with RemoteClient(options) as client, connect(client, options, None, None) as connection:
-                return connection.agents
+            with selecting(KubeContext("shop", kubeconfig=config)):
+                async with RemoteClient(selected().cluster_options()) as client, connect(client, None) as connection:
+                    return connection.agents
 
     async def doctor(self, deployments, **options):
         """Run the doctor with a kubeconfig, and return its findings about certificates and singletons."""

@@ -19,12 +19,12 @@ CLUSTER_OPTIONS = (
 
 
 def read_selection(application: Any, arguments: Sequence[str]) -> KubeContext:
-    """Return the options of a command line that select a cluster, for the commands that messages suggest."""
+    """Return the options of a command line that select a cluster."""
     moved, kept, _ = _split_options(application, arguments)
     options = list(zip(moved[::2], moved[1::2], strict=False))
     for word, following in pairwise([*takewhile(lambda word: word != "--", kept), ""]):
         name, equals, value = word.partition("=")
-        if name in (*CONNECTION_OPTIONS, "--context"):  # `services create` has its own --context
+        if name in CONNECTION_OPTIONS:
             options.append((name, value if equals else following))
     return KubeContext.from_options(options)
 

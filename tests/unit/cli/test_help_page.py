@@ -11,6 +11,8 @@ from raftq_k8s.cli.app import load_application, run
 from raftq_k8s.cli.common.output import Panel
 from raftq_k8s.cli.early_parser import CLUSTER_OPTIONS
 from raftq_k8s.cli.kubeconfig.client import RemoteClient
+from raftq_k8s.cli.optional.adopt.snapshot import connect
+from raftq_k8s.cli.optional.adopt.workflow import run_workflow
 from raftq_k8s.config.loader import build_parser
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.wrapper import command as wrapper
@@ -131,7 +133,8 @@ def test_help_shows_exactly_the_kubeconfig_options_that_work(help_of, path, monk
 
     monkeypatch.setattr(RemoteClient, "__init__", refuse)
     monkeypatch.setattr("raftq_k8s.cli.remote.cluster.RemoteCluster.__init__", refuse)
-    monkeypatch.setattr("raftq_k8s.cli.optional.adopt.workflow.run_workflow", adopt_with(refuse))
+    monkeypatch.setattr("raftq_k8s.cli.optional.adopt.snapshot.find_release", refuse)
+    monkeypatch.setattr("raftq_k8s.cli.optional.adopt.command.run_workflow", adopt_and_find_agents)
     monkeypatch.setattr("raftq_k8s.cli.rebuild.command.Target.__init__", refuse)
     monkeypatch.setenv("RAFTQ_SERVER", "ftp://rejected")
     monkeypatch.chdir(tmp_path)
@@ -144,14 +147,8 @@ def test_help_shows_exactly_the_kubeconfig_options_that_work(help_of, path, monk
     assert set(re.findall(r"^  (?:-\w, )?(--\S+)", listed, re.MULTILINE)) == working
 
 
-def adopt_with(refuse):
-    """Return a replacement for `run_workflow` that passes the user's choices to `refuse`."""
-
-    class Workflow:
-        adopt = refuse
-
-    async def run_workflow(options, namespace, name, work, **_):
-        with suppress(KubeError):
-            await work(Workflow())
-
-    return run_workflow
+async def adopt_and_find_agents(*arguments, **options):
+    """Run `raftq adopt`, and also its search for the agents, which it does not reach without a Kubernetes API."""
+    await run_workflow(*arguments, **options)
+    with suppress(KubeError):
+        await connect(None, None).__aenter__()

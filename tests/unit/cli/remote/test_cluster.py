@@ -1,12 +1,16 @@
 import json
+import os
 import re
 import sys
+import tarfile
+from base64 import b64encode
 from urllib.parse import urlsplit
 
 import pytest
 import yaml
 
 from raftq_k8s.cli.app import KUBECTL_PLUGIN, run
+from raftq_k8s.cli.common.suggestions import selected
 from tests.support.cli import listed_node_proxies as proxies
 from tests.support.cli.cluster_views import endpoint_slice
 from tests.support.cli.fake_pods_api import FakePodsApi, kubeconfig, pod
@@ -164,6 +168,59 @@ def test_exec_plugin_brings_the_credentials(api):
     api.kubeconfig.write_text(kubeconfig(api.port, {"exec": plugin}))
     assert run(["-n", "shop", "status"]) == 0
     assert api.bearers == {"Bearer fresh"}
+
+
+def test_exec_plugin_does_not_inherit_the_token_of_the_agents(api, tmp_path):
+    status = {"token": "mine", "expirationTimestamp": "2020-01-01T00:00:00Z"}  # so that the plugin runs again
+    credentials = {"apiVersion": "client.authentication.k8s.io/v1", "kind": "ExecCredential", "status": status}
+    log = tmp_path / "log"
+    script = f"echo \"token=$RAFTQ_TOKEN\" >> {log}; echo '{json.dumps(credentials)}'"
+    plugin = {"apiVersion": credentials["apiVersion"], "command": "sh", "args": ["-c", script]}
+    api.kubeconfig.write_text(kubeconfig(api.port, {"exec": plugin}))
+    assert run(["-n", "shop", "data", "put", "colour", '"blue"']) == 0
+    first, *later = log.read_text().split()
+    assert (first, set(later)) == ("token=", {"token="})
+
+
+@pytest.mark.parametrize("has_secret", [True, False])
+@pytest.mark.parametrize("variable", ["RAFTQ_ADMIN_TOKEN_FILE", "RAFTQ_TOKEN_FILE"])
+def test_secret_ranks_between_the_option_and_the_variables(api, node, monkeypatch, tmp_path, variable, has_secret):
+    wrong = tmp_path / "wrong"
+    wrong.write_text("of-another-cluster")
+    monkeypatch.setenv("RAFTQ_SERVER", "http://127.0.0.1:1")
+    monkeypatch.setenv("RAFTQ_TOKEN", "of-another-cluster")
+    monkeypatch.setenv(variable, str(wrong if has_secret else node.token_file))
+    if not has_secret:
+        api.secret = None
+    before = dict(os.environ)
+    write = ["-n", "shop", "data", "put", "colour", '"blue"']
+    assert run(write) == 0
+    assert run([*write, "--token-file", str(wrong)]) == 1
+    assert dict(os.environ) == before
+
+
+def test_value_that_looks_like_an_option_selects_no_context(api):
+    assert run(["-n", "shop", "data", "get", "--prefix", "--context=nowhere"]) == 0
+
+
+def test_report_redacts_the_tokens_of_the_secret_and_of_the_environment(api, monkeypatch, tmp_path):
+    def store(token):
+        api.secret = {"data": {"token": b64encode(token.encode()).decode()}}
+
+    async def collect_during_a_rotation(*_):
+        store("after-rotation")
+        await selected().remote.token.find_again()
+        return {"members/a-0/log.txt": "before-rotation after-rotation of-the-shell of-the-file harmless"}
+
+    store("before-rotation")
+    (tmp_path / "token").write_text("of-the-file")
+    monkeypatch.setenv("RAFTQ_TOKEN", "of-the-shell")
+    monkeypatch.setenv("RAFTQ_TOKEN_FILE", str(tmp_path / "token"))
+    monkeypatch.setattr("raftq_k8s.cli.report.collect", collect_during_a_rotation)
+    assert run(["-n", "shop", "report", str(tmp_path / "report.tar.gz")]) == 0
+    with tarfile.open(tmp_path / "report.tar.gz") as archive:
+        [log] = archive.getmembers()
+        assert archive.extractfile(log).read().split() == [b"[removed]"] * 4 + [b"harmless"]
 
 
 @pytest.mark.parametrize(

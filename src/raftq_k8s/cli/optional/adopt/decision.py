@@ -11,7 +11,6 @@ from copy import replace
 from typing import Final, NamedTuple
 
 from raftq_k8s.cli.common.suggestions import kubectl_in
-from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
 from raftq_k8s.cli.optional.adopt.advice import plan_steps, plan_update_step
 from raftq_k8s.cli.optional.adopt.agents_ca import ConfigMapKey, choose_ca
 from raftq_k8s.cli.optional.adopt.checks.manifest import describe_pause
@@ -68,9 +67,6 @@ class Choices(NamedTuple):
     trial_s: float | None = None
     outage: OutageChoice = UNCHANGED
     ca_config_map: ConfigMapKey | None = None
-    cluster: ClusterOptions = ClusterOptions()
-    release: str | None = None
-    """Together with `cluster`, this selects the Helm release of raftq that will run the singleton's election."""
     keeps_args: bool = False
     """Whether `command` is the image's ENTRYPOINT, which the container's `args` follow. Otherwise it replaces them."""
 

@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from raftq_k8s.cli.common.findings import Finding, Severity
+from raftq_k8s.cli.common.suggestions import KubeContext, select
 from raftq_k8s.cli.doctor import command
 from raftq_k8s.cli.doctor.installation.backups import check_backups
 from raftq_k8s.cli.doctor.installation.diagnosis import Diagnosis
@@ -178,5 +179,6 @@ async def test_last_backup_is_reported_when_no_agent_runs(monkeypatch):
     monkeypatch.setattr(command, "diagnose_release", AsyncMock(return_value=down))
     agent = go_json.convert({"metadata": metadata("raftq-0", labels=LABELS)}, Pod)
     remote = Mock(api=StoredObjects(cronjobs=[cron_job()]), release=None, pods=[agent], wait_for=lambda work: work)
-    found = await command.examine(None, None, (), remote=remote)
+    select(KubeContext(remote=remote))
+    found = await command.examine(None, None, ())
     assert [each.check for each in found.findings] == ["image", "backup"]
