@@ -3,7 +3,6 @@
 A link has an MTU of 1500 and segmentation offload, as the link of a pod usually does. Its bandwidth is not limited.
 """
 
-import ctypes
 import fcntl
 import os
 import socket
@@ -16,7 +15,6 @@ from typing import NamedTuple
 from benchmarks.proxy import delay_line
 from benchmarks.proxy.harness import HOST, TIMEOUT_S, output, running
 
-_CLONE_NEWNET = 0x40000000
 _TUNSETIFF = 0x400454CA
 _TUNSETOFFLOAD = 0x400454D0
 _TUN_FLAGS = 0x0001 | 0x1000 | 0x4000  # IFF_TUN, IFF_NO_PI and IFF_VNET_HDR
@@ -84,7 +82,7 @@ def _tun(name: str) -> Iterator[int]:
 
 def _new_namespace() -> int:
     with _returning():
-        _call_libc("unshare", _CLONE_NEWNET)
+        os.unshare(os.CLONE_NEWNET)
         return _open_namespace()
 
 
@@ -92,7 +90,7 @@ def _new_namespace() -> int:
 def _entered(namespace: int) -> Iterator[None]:
     """Move this thread into a namespace. The sockets and processes that it creates there stay there."""
     with _returning():
-        _call_libc("setns", namespace, _CLONE_NEWNET)
+        os.setns(namespace, os.CLONE_NEWNET)
         yield
 
 
@@ -103,16 +101,9 @@ def _returning() -> Iterator[None]:
     try:
         yield
     finally:
-        _call_libc("setns", home, _CLONE_NEWNET)
+        os.setns(home, os.CLONE_NEWNET)
         os.close(home)
 
 
 def _open_namespace() -> int:
     return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-
-
-def _call_libc(function: str, *arguments: int) -> None:
-    """Make a system call that the module `os` offers only since Python 3.12."""
-    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments) != 0:
-        code = ctypes.get_errno()
-        raise OSError(code, f"{function}: {os.strerror(code)}")
