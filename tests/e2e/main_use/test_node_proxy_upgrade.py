@@ -50,8 +50,8 @@ def test_upgrade_and_rollback_fail_no_new_connection(
         before = count_failures()
         if upgrade == "reused values":
             helm("upgrade", NAME, CHART, "--namespace", release.namespace, "--reuse-values", *image.settings, *WAIT)
-        elif upgrade == "released image":  # it cannot generate a certificate
-            release.upgrade(extra_image, "--set=tls.enabled=false", *WAIT)
+        elif upgrade == "released image":
+            release.upgrade(extra_image, *WAIT)
         else:
             release.upgrade(image, *WAIT)
         assert count_failures() == before

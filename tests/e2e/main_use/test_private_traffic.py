@@ -1,6 +1,6 @@
 """With the default values, neither another namespace nor somebody who sees the pods' traffic gets any data.
 
-The control runs the same steps with the latest release, and shows that the search finds what is sent in plain text.
+The control runs the same steps without encryption, and shows that the search finds what is sent in plain text.
 """
 
 import json
@@ -8,28 +8,25 @@ import secrets
 from pathlib import Path
 from typing import NamedTuple
 
-import pytest
-
-from tests.support.cluster import images
 from tests.support.cluster.backup_manual import Manual
 from tests.support.cluster.client_pod import ClientPod
-from tests.support.cluster.cluster_access import CHART, HTTP_PORT, Access, Image, Object
+from tests.support.cluster.cluster_access import HTTP_PORT, Access, Image
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import NAME, Release, namespace
 from tests.support.cluster.recorded_traffic import RAFT_PORT, Flow, Recording, recording
 from tests.support.prerequisites import TCPDUMP
-from tests.support.releases.released_main import RELEASE, source_of
 from tests.support.waiting import eventually
 
 pytestmark = TCPDUMP.mark
 
 CLIENT = """
-import asyncio, os, sys
+import asyncio, sys
 from pathlib import Path
 from raftq_k8s.client import Client
 
-async def main(service, key, value):
-    async with {connect} as client:
+async def main(scheme, service, key, value):
+    ca_file = "/etc/raftq-client/ca.crt" if scheme == "https" else None
+    async with Client(f"{scheme}://{service}:7480", token=Path("/etc/raftq-client/token"), ca_file=ca_file) as client:
         revision = (await client.put(key, value)).revision
         assert (await client.get(key)).value == value
         assert (await anext(client.watch(revision - 1))).changes[0].value == value
@@ -45,27 +42,9 @@ for path in ("/v1/data", "/v1/events", "/v1/snapshot", "/v1/status"):
     except urllib.error.HTTPError as error:
         print(error.code)
 """
-
-
-class ClientSetup(NamedTuple):
-    """How the manual of one version connects a client in another pod."""
-
-    connect: str
-    volumes: list[Object]
-    container: Object
-
-
 ITEMS = [{"key": name, "path": name} for name in ("token", "ca.crt")]
-CURRENT = ClientSetup(
-    'Client(f"https://{service}:7480", token=Path("/etc/raftq-client/token"), ca_file="/etc/raftq-client/ca.crt")',
-    [{"name": "raftq-client", "secret": {"secretName": f"{NAME}-auth", "optional": True, "items": ITEMS}}],
-    {"volumeMounts": [{"name": "raftq-client", "mountPath": "/etc/raftq-client", "readOnly": True}]},
-)
-RELEASED = ClientSetup(
-    'Client(f"http://{service}:7480", token=os.getenv("TOKEN"))',
-    [],
-    {"env": [{"name": "TOKEN", "valueFrom": {"secretKeyRef": {"name": f"{NAME}-auth", "key": "token"}}}]},
-)
+VOLUME = {"name": "raftq-client", "secret": {"secretName": f"{NAME}-auth", "optional": True, "items": ITEMS}}
+MOUNT = {"name": "raftq-client", "mountPath": "/etc/raftq-client", "readOnly": True}
 
 
 class Observed(NamedTuple):
@@ -89,21 +68,21 @@ class Observed(NamedTuple):
         return f"{sizes}, which contain: {', '.join(self.leaks()) or 'nothing private'}"
 
 
-def observe(access: Access, faults: Faults, image: Image, chart: Path, setup: ClientSetup, folder: Path) -> Observed:
-    """Install a version, and record writes and reads, a failover and a backup."""
+def observe(access: Access, faults: Faults, image: Image, folder: Path, scheme: str, *values: str) -> Observed:
+    """Install the chart with these values, and record writes and reads with `scheme`, a failover and a backup."""
     key, value = secrets.token_hex(16), secrets.token_hex(16)
     with namespace("private") as own, namespace("stranger") as other, Release(access, own) as release:
         manual = Manual(own, image, folder)
         stranger = ClientPod(other, image, [])
-        release.install(image, *manual.prepare_volume(release), chart=chart)
-        client = ClientPod(own, image, setup.volumes, **setup.container)
+        release.install(image, *manual.prepare_volume(release), *values)
+        client = ClientPod(own, image, [VOLUME], volumeMounts=[MOUNT])
         client_address = client.wait_started()
 
         def use_both_roles() -> bool:
             """The follower forwards its client's write to the leader."""
             leader = release.wait_settled().name
-            program = CLIENT.format(connect=setup.connect)
-            reached = [client.python(program, f"{NAME}-{role}", key, value).strip() for role in ("leader", "followers")]
+            services = (f"{NAME}-leader", f"{NAME}-followers")
+            reached = [client.python(CLIENT, scheme, service, key, value).strip() for service in services]
             return reached[0] == leader != reached[1]
 
         with recording(release, faults, folder) as traffic:
@@ -118,32 +97,33 @@ def observe(access: Access, faults: Faults, image: Image, chart: Path, setup: Cl
         [backup] = json.loads(release.kubectl(*jobs, "--output=json"))["items"]
         stranger.wait_started()
         statuses = stranger.python(STRANGER, f"{NAME}.{own}").split()
-        private = {"key": key, "value": value, "token": release.token, "shared secret": release.generated("secret")}
+        private = {"key": key, "value": value, "token": release.token}
+        if secret := release.generated("secret"):
+            private["shared secret"] = secret
     return Observed(traffic, private, client_address, backup["status"]["podIP"], statuses)
 
 
 def test_default_installation_shows_no_data_and_no_token(
     access: Access, faults: Faults, image: Image, tmp_path: Path, figures: list[str]
 ) -> None:
-    seen = observe(access, faults, image, CHART, CURRENT, tmp_path)
+    seen = observe(access, faults, image, tmp_path, "https")
 
     figures.append(f"recorded {seen}")
     assert seen.size(RAFT_PORT) > 0
     assert {seen.client, seen.backup} <= {flow.client for flow in seen.traffic.streams if flow.port == HTTP_PORT}
+    assert "shared secret" in seen.private
     assert seen.leaks() == {}
     assert seen.stranger_statuses == ["401", "401", "401", "200"]
 
 
-@pytest.mark.needs_image.with_args(images.released, RELEASE)
-def test_control_finds_the_data_and_the_token_of_the_latest_release(
-    access: Access, faults: Faults, extra_image: Image, tmp_path: Path, figures: list[str]
+def test_control_finds_the_data_and_the_token_without_encryption(
+    access: Access, faults: Faults, image: Image, tmp_path: Path, figures: list[str]
 ) -> None:
-    seen = observe(access, faults, extra_image, source_of(RELEASE) / "deploy/helm/raftq", RELEASED, tmp_path)
+    seen = observe(access, faults, image, tmp_path, "http", "--set=tls.enabled=false,peers.authentication=none")
 
-    figures.append(f"control with {RELEASE}: recorded {seen}")
+    figures.append(f"control without encryption: recorded {seen}")
     leaks = seen.leaks()
     assert leaks.keys() == {"key", "value", "token"}
     directions = {(flow.port, flow.is_to_agent) for flow in leaks["value"]}
     assert directions >= {(RAFT_PORT, True), (HTTP_PORT, True), (HTTP_PORT, False)}  # the first is masked
     assert {seen.client, seen.backup} <= {flow.client for flow in leaks["value"]}
-    assert seen.stranger_statuses == ["200"] * 4

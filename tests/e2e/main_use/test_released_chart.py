@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import pytest
 
-from raftq_k8s.release import VERSION
+from raftq_k8s.release import OLDEST_SUPPORTED, VERSION
 from tests.support import processes, timeouts
 from tests.support.cluster.cluster_access import Access, Image, exchange, helm
 from tests.support.cluster.cluster_faults import Faults
@@ -23,7 +23,7 @@ from tools.release.archive import unpack
 
 pytestmark = pytest.mark.long
 
-EARLIER = "0.0.9"
+EARLIER = OLDEST_SUPPORTED
 VERSIONED = {
     "src/raftq_k8s/release.py": {f'"{VERSION}"': f'"{EARLIER}"'},
     "deploy/helm/raftq/Chart.yaml": {f"ersion: {VERSION}": f"ersion: {EARLIER}"},

@@ -13,8 +13,7 @@ from raftq_k8s.release import VERSION
 from tests.soak.checked_clients import CheckedClients
 from tests.support import timeouts
 from tests.support.cluster import images
-from tests.support.cluster.backup_manual import Manual
-from tests.support.cluster.cluster_access import MANIFESTS, Access, CommandFailed, Image, Object, run
+from tests.support.cluster.cluster_access import Access, CommandFailed, Image, Object, run
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import DIRECT, LOCAL, NAME, Release, namespace
 from tests.support.cluster.scraping import assert_prometheus_scrapes, generate_jobs
@@ -33,6 +32,8 @@ pytestmark = [
 ]
 
 OLD_VALUES = ("reused", "file")
+BEFORE_RELEASE = "46562725"
+"""The commit of a version from which the chart refuses to upgrade. Only its chart is used."""
 DENY_INGRESS = """
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -111,22 +112,29 @@ def policies(release: Release) -> dict[str, Object]:
 def test_upgrade_and_rollback_lose_nothing_and_give_no_false_answer(
     release: Release, chart: Path, image: Image, values: str, figures: list[str]
 ) -> None:
-    """Only the new default values turn on TLS. The others have the release's `tls.enabled: false`."""
     options = {"default": [], "reused": ["--reuse-values"], "file": ["--values", str(chart / "values.yaml")]}[values]
-    before = policies(release)
     with upgraded(release, image, *options, figures=figures, subject=f"values {values}"):
         service = release.services[NAME]
         assert eventually(lambda: release.read(service, "/v1/data"), "a read with the token")
-        assert isinstance(release.client_access, TlsAccess) == (values == "default")
+        assert isinstance(release.client_access, TlsAccess)
         assert release.access.ask(service, "GET", "/v1/data", timeout_s=timeouts.CONDITION_S).status == 401
-        assert policies(release) == before != {}
+        assert policies(release) == {}
+
+
+def test_upgrade_that_skips_the_release_is_refused(access: Access, chart: Path, image: Image) -> None:
+    """No pod runs, because the chart decides by the labels of its objects."""
+    with namespace("skipping") as name, Release(access, name) as release:
+        release.install(image, "--set=replicaCount=0", chart=source_of(BEFORE_RELEASE) / "deploy/helm/raftq")
+        with pytest.raises(CommandFailed, match=f"commit {RELEASE}"):
+            release.upgrade(image)
+        release.upgrade(image, chart=chart)
+        release.upgrade(image)
 
 
 @pytest.mark.long
-def test_manifests_upgrade_and_roll_back_with_the_documented_commands(
+def test_documented_commands_replace_the_stateful_set_of_the_manifests_without_its_pods(
     access: Access, extra_image: Image, image: Image, tmp_path: Path
 ) -> None:
-    """Without access to the cluster, the chart cannot keep the claim templates, so the StatefulSet is replaced."""
     released = source_of(RELEASE) / "deploy" / "manifests"
     with namespace(f"manifests-{RELEASE}") as name, Release(access, name) as release:
 
@@ -140,27 +148,31 @@ def test_manifests_upgrade_and_roll_back_with_the_documented_commands(
         release.apply_manifests(extra_image, tmp_path, released)
         release.wait_settled()
         first = cluster(release)
-        with pytest.raises(CommandFailed, match="Forbidden"):
-            release.apply_manifests(image, tmp_path)
+        claim, options = f"data-{NAME}-0", "argocd.argoproj.io/sync-options"
+        release.kubectl("annotate", "pvc", claim, f"{options}-")
         run_documented("kubectl --namespace raftq annotate pvc")
-        assert "Prune=false,Delete=false" in release.get("pvc", f"data-{NAME}-0")["metadata"]["annotations"].values()
-        for target, manifests, version in ((image, MANIFESTS, VERSION), (extra_image, released, RELEASE_VERSION)):
-            run_documented("kubectl --namespace raftq delete statefulset")
-            release.apply_manifests(target, tmp_path, manifests)
-            release.wait_settled()
-            assert {release.status(member)["version"] for member in release.members} == {version}
-            assert cluster(release) == first
+        assert release.get("pvc", claim)["metadata"]["annotations"][options] == "Prune=false,Delete=false"
+        run_documented("kubectl --namespace raftq delete statefulset")
+        release.apply_manifests(image, tmp_path)
+        release.wait_settled()
+        assert {release.status(member)["version"] for member in release.members} == {VERSION}
+        assert cluster(release) == first
 
 
 @pytest.mark.long
 @PROMETHEUS.mark
 def test_open_policy_keeps_admitting_everybody_in_a_namespace_that_was_closed_later(
-    release: Release, image: Image, faults: Faults, tmp_path: Path, figures: list[str]
+    access: Access, chart: Path, extra_image: Image, image: Image, faults: Faults, tmp_path: Path, figures: list[str]
 ) -> None:
-    release.kubectl("create", "--filename=-", feed=DENY_INGRESS)
-    with faults.enforced_policies(), upgraded(release, image, figures=figures, subject="enforced open policy"):
-        [job] = generate_jobs(release, tmp_path)
-        assert_prometheus_scrapes(release, job, tmp_path)
+    with namespace(f"open-{RELEASE}") as name, Release(access, name) as release:
+        release.install(extra_image, "--set=networkPolicy.enabled=true", chart=chart)
+        release.wait_settled()
+        [open_policy] = policies(release).values()
+        release.kubectl("create", "--filename=-", feed=DENY_INGRESS)
+        with faults.enforced_policies(), upgraded(release, image, figures=figures, subject="enforced open policy"):
+            assert policies(release)[NAME] == open_policy
+            [job] = generate_jobs(release, tmp_path)
+            assert_prometheus_scrapes(release, job, tmp_path)
 
 
 @pytest.mark.long
@@ -168,7 +180,7 @@ def test_open_policy_keeps_admitting_everybody_in_a_namespace_that_was_closed_la
 def test_hardened_release_with_node_proxies_upgrades_and_rolls_back_under_enforced_policies(
     access: Access, chart: Path, extra_image: Image, image: Image, faults: Faults, tmp_path: Path, figures: list[str]
 ) -> None:
-    """The user's values file stays as it is, with the certificate that the release's hardened values need."""
+    """The user's values file stays as it is, with a certificate of the user's own."""
     values = ("--values", str(chart / "values-hardened.yaml"), *OWN_CERTIFICATE)
     values += ("--set", "nodeProxy.enabled=true,networkPolicy.egress.enabled=true")
     route = f"new {LOCAL}:{PORT}"
@@ -201,20 +213,6 @@ def test_hardened_release_with_node_proxies_upgrades_and_rolls_back_under_enforc
         figures.append(
             f"meanwhile, {client.failures(route)} of {len(client.answers(route))} failed at the node proxies"
         )
-
-
-@pytest.mark.long
-def test_backup_job_gets_its_token_only_together_with_tls(
-    access: Access, chart: Path, extra_image: Image, image: Image, tmp_path: Path
-) -> None:
-    with namespace(f"backup-{RELEASE}") as name, Release(access, name) as release:
-        manual = Manual(name, image, tmp_path)
-        release.install(extra_image, *manual.prepare_volume(release), chart=chart)
-        with pytest.raises(CommandFailed, match=r"tls\.enabled"):
-            release.upgrade(image, "--reuse-values")
-        release.upgrade(image, "--reuse-values", "--set=tls.enabled=true")
-        release.wait_rolled_out()
-        manual.run_job("upgraded")
 
 
 @pytest.mark.long
@@ -259,7 +257,7 @@ def test_record_in_the_birth_config_map_prevents_a_second_cluster(release: Relea
     release.delete_all_volumes()
     move_record_to_birth(release)
     assert bootstrap_record(release) == {}
-    release.upgrade(image, "--reuse-values", "--set=externalScaling=true,auth.enabled=true,networkPolicy.enabled=true")
+    release.upgrade(image, "--reuse-values", "--set=externalScaling=true")
     release.scale(3)
     eventually(lambda: release.all_unready_with(lost), "all pods to report the loss", timeouts.RECOVERY_S, every_s=0.5)
     assert bootstrap_record(release)["cluster"] == lost

@@ -23,7 +23,7 @@ from tests.support import timeouts
 from tests.support.cluster import images
 from tests.support.cluster.adoption_shop import Shop
 from tests.support.cluster.backup_manual import Manual
-from tests.support.cluster.cluster_access import MANIFESTS, Access, Image, Place, run
+from tests.support.cluster.cluster_access import Access, Image, Place, run
 from tests.support.cluster.program_reports import Reports, overlaps
 from tests.support.cluster.proxied_examples import MOSQUITTO, BrokerClients, example_values
 from tests.support.cluster.raftq_release import BY_LABEL, LOCAL, NAME, Release, namespace
@@ -31,7 +31,6 @@ from tests.support.cluster.sidecar_user import User, Version
 from tests.support.cluster.tls_release import OWN_CERTIFICATE, HardenedRelease, issue_certificate, removing_cluster_role
 from tests.support.cluster.untuned_client import UntunedClient
 from tests.support.cluster.web_example import PORT, WebExample
-from tests.support.documented_commands import blocks
 from tests.support.releases.released_main import RELEASE, RELEASE_VERSION, source_of
 from tests.support.ticket_sales import Audit, audit, buying
 from tests.support.waiting import eventually
@@ -170,7 +169,7 @@ async def test_ticket_seller_survives(trial: Trial) -> None:
     async with buying(lambda: f"http://{service.address}:8080", clients=1) as sales:
         buyer = {"a buyer": lambda: [sale.answered_at for sale in sales]}
         await asyncio.to_thread(trial.run_with_helm, buyer, *example_values(example, trial.image))
-    document = release.access.ask(release.services[NAME], "GET", "/v1/data", timeout_s=timeouts.CONDITION_S).json()
+    document = release.read(release.services[NAME], "/v1/data", timeouts.CONDITION_S)
     assert audit(sales, document) == Audit(lost=0, sold_twice=0)
 
 
@@ -238,25 +237,18 @@ def test_hardened_installation_survives(trial: Trial, tmp_path: Path) -> None:
 def test_installation_with_reused_values_survives(trial: Trial) -> None:
     trial.install_web()
     clients = trial.visit(f"new {BY_LABEL}:{PORT}", f"open {BY_LABEL}:{PORT}")
-    trial.run_with_helm(clients, "--reuse-values", "--set=tls.enabled=true")
+    trial.run_with_helm(clients, "--reuse-values")
 
 
 def test_copy_of_the_manifests_survives(trial: Trial, tmp_path: Path) -> None:
     release, old_manifests = trial.release, trial.old_source / "deploy/manifests"
     release.apply_manifests(trial.old_image, tmp_path, old_manifests)
     release.wait_settled()
-
-    def replace(page: str, commands: str, image: Image, manifests: Path) -> None:
-        [text] = [block.text for block in blocks() if block.matches((page, commands))]
-        run("sh", "-ec", text.replace("--namespace raftq", f"--namespace {release.namespace}"))
-        release.apply_manifests(image, tmp_path, manifests)
-
-    annotate, delete = "kubectl --namespace raftq annotate pvc", "kubectl --namespace raftq delete statefulset"
     trial.run(
         {},
         restart=release.restart,
-        upgrade=partial(replace, "CHANGELOG.md", annotate, trial.image, MANIFESTS),
-        roll_back=partial(replace, "docs/gitops.md", delete, trial.old_image, old_manifests),
+        upgrade=partial(release.apply_manifests, trial.image, tmp_path),
+        roll_back=partial(release.apply_manifests, trial.old_image, tmp_path, old_manifests),
     )
 
 

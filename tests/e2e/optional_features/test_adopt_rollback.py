@@ -1,4 +1,4 @@
-"""A rollback to the latest release, whose agents serve no TLS, with singletons that were adopted after the upgrade."""
+"""Singletons that were adopted after an upgrade, when the agents are rolled back or stop serving TLS."""
 
 import json
 from collections.abc import Iterator
@@ -49,7 +49,7 @@ def adopt(shop: Shop, name: str) -> ElectedWorkload:
 
 
 def return_to_http(workload: ElectedWorkload) -> None:
-    """Edit the wrapper's `--server`, as the changelog says, and wait until the program runs in a new pod."""
+    """Edit the wrapper's `--server`, as `raftq doctor` advises, and wait until the program runs in a new pod."""
     old_pods = workload.pods()
     deployment = workload.kubectl("get", f"deployment/{workload.name}", "--output=json")
     spec = json.dumps(json.loads(deployment)["spec"])
@@ -65,27 +65,34 @@ def findings_about(shop: Shop, workload: ElectedWorkload) -> list[Object]:
     return [each for each in findings if each["state"] != "ok" and workload.name in each["found"]]
 
 
-def test_singleton_survives_the_rollback_with_http_and_doctor_reports_one_with_https(
-    release: Release, shopping: Shop, figures: list[str]
-) -> None:
-    prepared, forgotten = adopt(shopping, "prepared"), adopt(shopping, "forgotten")
-    return_to_http(prepared)
-    running = prepared.wait_running()
-    assert findings_about(shopping, forgotten) == []
+def test_singleton_survives_the_rollback(release: Release, shopping: Shop, figures: list[str]) -> None:
+    workload = adopt(shopping, "adopted")
+    running = workload.wait_running()
 
     with CheckedClients(release) as clients:
         release.roll_back(1)
         wait_version(release, RELEASE_VERSION)
-        eventually(lambda: not forgotten.current(), "the singleton with https to stop")
         clients.wait_continued()
 
     clients.assert_correct()
-    assert prepared.wait_running() == running
-    assert findings_about(shopping, prepared) == []
+    assert workload.wait_running() == running
+    assert findings_about(shopping, workload) == []
+    assert overlaps(shopping.reports.of(workload.name)) == []
+    figures.append(f"rollback to {RELEASE} with an adopted singleton: {clients}")
+
+
+def test_doctor_reports_a_singleton_with_https_after_tls_was_turned_off(
+    release: Release, image: Image, shopping: Shop
+) -> None:
+    forgotten = adopt(shopping, "forgotten")
+    assert findings_about(shopping, forgotten) == []
+
+    release.upgrade(image, "--set=tls.enabled=false")
+    wait_version(release, VERSION)
+    eventually(lambda: not forgotten.current(), "the singleton with https to stop")
+
     [finding] = [each for each in findings_about(shopping, forgotten) if "https" in each["found"]]
     assert "--server" in finding["advice"]
     assert "http://" in finding["advice"]
     return_to_http(forgotten)
-    assert [overlaps(shopping.reports.of(each.name)) for each in (prepared, forgotten)] == [[], []]
-    figures.append(f"rollback to {RELEASE} with adopted singletons: {clients}")
-    figures.append(f"doctor after that rollback: {finding['found']} {finding['advice']}")
+    assert overlaps(shopping.reports.of(forgotten.name)) == []
