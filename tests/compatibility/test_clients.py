@@ -4,7 +4,6 @@ import asyncio
 import json
 import re
 from collections.abc import AsyncIterator
-from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,9 +11,8 @@ import pytest
 import pytest_asyncio
 from aiohttp import ClientSession
 
-from raftq_k8s.cli.common.output import Exit
 from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent
-from raftq_k8s.client import Client, RequestRejected, State, StateData, Unavailable
+from raftq_k8s.client import Client, RequestRejected, State, StateData
 from tests.support.agents.agent_process import run_python, running_command
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.prerequisites import HISTORY
@@ -103,6 +101,17 @@ async def main():
 
 asyncio.run(main())
 """
+NEXT_PAGE = """
+import asyncio, sys
+from raftq_k8s.client import Client, State, StateData
+
+async def main():
+    async with Client([sys.argv[1]]) as client:
+        assert list((await client.keys("job/", order="name", after="job/a")).keys) == ["job/b", "job/c"]
+        assert list(await State(client).run(StateData.keys, "job/", order="-name", after="job/c")) == ["job/b", "job/a"]
+
+asyncio.run(main())
+"""
 ONE_CALL = """
 import asyncio, sys
 from raftq_k8s.client import Client, Patch
@@ -156,18 +165,12 @@ async def test_listing_keeps_its_limit(pair: Pair) -> None:
     assert await State(client).run(StateData.keys, "job/", limit=2) == {"job/b": 1, "job/a": 2}
 
 
-async def test_agent_never_gives_a_wrong_page(pair: Pair) -> None:
+async def test_keys_are_listed_by_name(pair: Pair) -> None:
     client = Client(pair.agent.url)
     await client.replace({"job/b": 1, "job/a": 2, "job/c": 3})
-    if pair.program is None:  # the agent is that of the release
-        for call in client.keys, partial(State(client).run, StateData.keys):
-            with pytest.raises(Unavailable, match="upgrade"):
-                await call("job/", order="name", after="job/a")
-        paging = "data", "get", "--prefix=", "--order=name", "--server", pair.agent.url
-        refused = await run_python("-m", "raftq_k8s.cli.main", *paging)
-        assert (refused.code, refused.output) == (Exit.UNAVAILABLE, "")
-    else:
-        assert list((await client.keys("job/", order="name", after="job/a")).keys) == ["job/b", "job/c"]
+    await output_of(pair.program, "-c", NEXT_PAGE, pair.agent.url)
+    paging = "data", "get", "--prefix=job/", "--order=name", "--after=job/a", "--json"
+    assert list(json.loads(await printed_by(pair, *paging))["keys"]) == ["job/b", "job/c"]
     command = "data", "get", "--prefix", "job/", "--server", pair.agent.url
     table = await output_of(pair.program, "-m", "raftq_k8s.cli.main", *command)
     assert [line.split()[0] for line in table.splitlines()] == ["job/a", "job/b", "job/c"]

@@ -46,7 +46,7 @@ def test_messages_of_format_1_are_read_without_checksums():
 
 
 @HISTORY.mark
-def test_release_reads_messages_of_format_5_as_those_of_format_1():
+def test_release_reads_messages_of_format_5_whole():
     program = (
         "import sys, msgspec; from raftq_k8s.transport import frames\n"
         "for text in sys.argv[1:]: print(msgspec.msgpack.encode(frames.decode(bytes.fromhex('91' + text))[0]).hex())"
@@ -55,7 +55,7 @@ def test_release_reads_messages_of_format_5_as_those_of_format_1():
 
     read = processes.run(command, env=environment_of(RELEASE), capture_output=True, text=True, check=True).stdout
 
-    assert read.split() == [each.hex() for each in peer_messages(1).values()]
+    assert read.split() == [each.hex() for each in peer_messages(5).values()]
 
 
 def test_failovers_of_format_1_are_read_without_a_cause():

@@ -15,7 +15,7 @@ from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent
 from raftq_k8s.client.http import HttpResponse
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.prerequisites import HISTORY
-from tests.support.releases.documented_api import UNPROMISED_FIELDS, documented
+from tests.support.releases.documented_api import documented
 from tests.support.releases.released_main import RELEASE, run_by, source_of
 
 pytestmark = [HISTORY.mark, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("agents-of-two-releases")]
@@ -79,6 +79,7 @@ SUCCESSFUL = (
     Call("PUT", "/v1/data/colour?redirect=1", b'"red"'),
     Call("GET", "/v1/data/colour"),
     Call("GET", "/v1/data?prefix=col"),
+    Call("GET", "/v1/data?prefix=&order=name&after=colour"),
     Call("PATCH", "/v1/data", b'{"size": 3}'),
     Call("POST", "/v1/transactions", b'{"if": [{"key": "size", "exists": true}], "do": [{"delete": "size"}]}'),
     Call("POST", "/v1/sessions"),
@@ -91,6 +92,7 @@ SUCCESSFUL = (
     Call("GET", "/v1/pause"),
     Call("DELETE", "/v1/pause"),
     Call("GET", "/v1/snapshot"),
+    Call("GET", "/v1/snapshot?consistency=local"),
     Call("GET", "/livez"),
     Call("GET", "/startupz"),
     Call("GET", "/readyz"),
@@ -132,14 +134,13 @@ def lowered(response: HttpResponse) -> set[str]:
 
 
 def keys(response: HttpResponse) -> Iterator[str]:
-    """Paths of the promised fields of a JSON object."""
+    """Paths of the fields of a JSON object."""
 
     def of(value: object, prefix: str) -> Iterator[str]:
         if isinstance(value, dict):
             for name, field in value.items():
-                if name not in UNPROMISED_FIELDS:
-                    yield prefix + name
-                    yield from of(field, f"{prefix}{name}.")
+                yield prefix + name
+                yield from of(field, f"{prefix}{name}.")
         if isinstance(value, list):
             for item in value:
                 yield from of(item, f"{prefix}[].")
@@ -184,7 +185,7 @@ async def test_error_has_the_same_status_and_type(agents: Agents, call: Call) ->
     assert todays.status == released.status >= 400
     before, now = json.loads(released.body), json.loads(todays.body)
     assert now["type"] == before["type"]
-    assert before.keys() - now.keys() <= UNPROMISED_FIELDS
+    assert before.keys() - now.keys() == set()
 
 
 async def send(agent: LocalAgent, call: Call) -> HttpResponse:
@@ -218,15 +219,14 @@ async def read_event(stream: asyncio.StreamReader) -> list[str]:
 
 async def test_application_file_has_all_fields(agents: Agents) -> None:
     released, todays = [json.loads((agent.data.parent / "leader.json").read_text()) for agent in agents]
-    assert released.keys() - todays.keys() <= UNPROMISED_FIELDS
+    assert released.keys() - todays.keys() == set()
 
 
 async def test_metrics_have_all_series(agents: Agents) -> None:
     for agent in agents:  # problems are counted once there is one
         await agent.get("/v1/nothing")
     released, todays = [(await agent.get("/metrics")).body.decode() for agent in agents]
-    missing = set(series(released)) - set(series(todays))
-    assert {each.partition("{")[0] for each in missing} <= {"raftq_bad_frames_total"}  # the release deprecates it
+    assert set(series(released)) - set(series(todays)) == set()
 
 
 def series(page: str) -> Iterator[str]:

@@ -3,9 +3,6 @@
 from collections.abc import Iterator
 from typing import Any
 
-UNPROMISED_FIELDS = {"ask_left_ms", "earlier_type", "heard_ms", "refused", "unprotected_wrappers"}
-"""Fields that the latest release marks as deprecated, or that no page of its manual shows."""
-
 
 def documented(document: dict[str, Any]) -> Iterator[str]:
     """A line for each request, parameter, status, header and field."""
@@ -31,11 +28,10 @@ def fields(schema: dict[str, Any], document: dict[str, Any], prefix: str = "") -
     """Paths of the fields, and which of them are always there."""
     if "$ref" in schema:
         schema = document["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
-    yield from (f"{prefix}{name} always" for name in schema.get("required", ()) if name not in UNPROMISED_FIELDS)
+    yield from (f"{prefix}{name} always" for name in schema.get("required", ()))
     for name, field in schema.get("properties", {}).items():
-        if name not in UNPROMISED_FIELDS:
-            yield f"{prefix}{name}"
-            yield from fields(field, document, f"{prefix}{name}.")
+        yield f"{prefix}{name}"
+        yield from fields(field, document, f"{prefix}{name}.")
     for alternative in (*schema.get("anyOf", ()), *schema.get("oneOf", ()), *schema.get("allOf", ())):
         yield from fields(alternative, document, prefix)
     if "items" in schema:

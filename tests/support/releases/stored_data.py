@@ -29,6 +29,7 @@ WRITERS = (
     "3bf96830",
     "11c4349d",
     "46562725",
+    "1a78caaa",
 )
 """The released commits that wrote the samples, oldest first."""
 MEMBER = "m-0"
