@@ -34,8 +34,6 @@ class PeerConnection:
     dialed_by: MemberId
     confirmed: bool = False
     """Whether the peer has confirmed that it also accepts this connection."""
-    relays: bool = False
-    """Whether the peer's version accepts a `RelayMessage`."""
 
 
 class PeerState:

@@ -108,8 +108,8 @@ async def test_follower_that_closes_answers_its_standbys(cluster):
     await until(lambda: not cluster.waiting(), "the standby to be forgotten", within_s=20)
 
 
-async def test_follower_names_a_leader_that_is_too_old_for_forwarding(monkeypatch):
-    monkeypatch.setattr(websocket, "RELAY_VERSION", 1000)
+async def test_follower_names_a_leader_to_which_it_cannot_forward(monkeypatch):
+    monkeypatch.setattr(websocket.WebsocketTransport, "relay", lambda *_: False)
     async with election_members() as cluster:
         answer = await cluster.followers[0].ask("join", {"key": ANNA})
         assert (answer.status, answer.body["leader"]) == (503, answer.body["members"][0])
