@@ -15,12 +15,8 @@ A difference does not show which side is right, so it has three steps:
 
 Only a quorum's agreement fences a member, and no timeout does. Without such a quorum, the cluster serves nothing, and
 no member gives up its volume.
-
-A leader sends checksums only if every member can compare. Otherwise a member that cannot would keep a differing leader
-in office, and an upgrade would wait forever for a member in doubt.
 """
 
-from raftq_k8s.raft.config import CHECKSUM_VERSION
 from raftq_k8s.raft.membership import Rejection
 from raftq_k8s.raft.messages import AppendEntries, Checksum, Message, SnapshotChunk, TimeoutNow, VoteRequest
 from raftq_k8s.raft.progress import Difference, Follower, Leader
@@ -32,10 +28,8 @@ _FROM_LEADERS_AND_CANDIDATES = AppendEntries | SnapshotChunk | TimeoutNow | Vote
 
 
 def start_round(state: RaftState, leader: Leader) -> None:
-    """Decide what this leader's appends say about its document until the next heartbeat."""
+    """Compute the index of a quorum's agreement, which this leader's appends report until the next heartbeat."""
     comparison = state.comparison
-    known = (state.protocol_versions[peer] for peer in state.peers if peer in state.protocol_versions)
-    leader.sends_checksums = all(versions.newest >= CHECKSUM_VERSION for versions in known)
     agreed = {peer: progress.agreed_index for peer, progress in leader.progress.items()}
     leader.agreed_index = committed_index({**agreed, state.me: comparison.own.index}, state.configuration)
     _end_doubt(state, leader.agreed_index)

@@ -116,7 +116,7 @@ def _send(state: RaftState, leader: Leader, peer: MemberId, entries: tuple[Entry
             state.commit,
             entries,
             state.cancelled_transfer,
-            state.comparison.own if leader.sends_checksums else None,
+            state.comparison.own,
             leader.agreed_index,
         )
     )

@@ -48,7 +48,7 @@ from raftq_k8s.kube.objects import (
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice
 from raftq_k8s.node.status import Failover
 from raftq_k8s.node.transport import ForwardResponse, PeerMessage, ProposalOutcome
-from raftq_k8s.raft.config import CHECKSUM_VERSION, ELECTION_VERSION, RELAY_VERSION, UPLOAD_VERSION
+from raftq_k8s.raft.config import CHECKSUM_VERSION, ELECTION_VERSION, UPLOAD_VERSION
 from raftq_k8s.raft.membership import BootstrapRecord, Hello, Identity, Member, Membership
 from raftq_k8s.raft.messages import Checksum, Entry, EntryKind, SnapshotMetadata
 from raftq_k8s.raft.persistence import Compaction, HardState, KnownProcess, ReceivedChunk, Write
@@ -195,7 +195,7 @@ def elections() -> Iterator[str]:
 
 
 def relayed() -> Iterator[str]:
-    """What members send in addition if both support `RELAY_VERSION`: the calls of candidates, and their outcomes."""
+    """What members relay to each other: the calls of candidates, and their outcomes."""
     candidate = coordinator.SingletonCandidate(b"digest", "uid/main", "orders-a", 10_000, "0.3.0")
     payloads = {
         "join": relay.Forwarded(77, calls.JoinCall("shop/orders", candidate, 12.5, 5000.0)),
@@ -331,7 +331,7 @@ FORMATS = {
     f"messages-{CHECKSUM_VERSION}.txt": messages,
     f"uploads-{UPLOAD_VERSION}.txt": uploads,
     f"elections-{ELECTION_VERSION}.txt": elections,
-    f"relayed-{RELAY_VERSION}.txt": relayed,
+    "relayed-4.txt": relayed,
     f"checksums-{CHECKSUM_VERSION}.txt": checksums,
     f"state-{SNAPSHOT_FORMAT}.txt": state,
     f"volume-{schema.FORMAT_VERSION}.txt": volume,

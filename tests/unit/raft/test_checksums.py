@@ -6,10 +6,9 @@ from random import Random
 import pytest
 
 from raftq_k8s.node.transport import ProposalRejected
-from raftq_k8s.raft.config import CHECKSUM_VERSION, VersionRange
 from raftq_k8s.raft.messages import AppendEntries, Checksum, SnapshotChunk, SnapshotMetadata, is_valid
 from raftq_k8s.state.commands import Applied, DeleteKey, PutKey, encode
-from tests.support.raft.driver_cluster import CONFIG, DriverCluster
+from tests.support.raft.driver_cluster import DriverCluster
 
 PUT = encode(PutKey("seat", b'"bob"'))
 
@@ -213,23 +212,6 @@ def test_agreement_with_one_leader_does_not_count_for_the_next():
     cluster[follower].driver.receive(cluster[successor].driver.identity, [append], cluster.now)
 
     assert state.comparison.agreed_index == 0
-
-
-def test_comparison_begins_when_the_last_member_is_upgraded():
-    cluster, leader = serving()
-    odd, old = cluster.others(leader)
-    cluster[old].config = replace(CONFIG, supported_versions=VersionRange(1, CHECKSUM_VERSION - 1))
-    cluster.restart(old)
-    cluster.advance(200)
-
-    plant(cluster, {odd: b'"ann"'})
-    cluster.advance(5_000)
-    assert refusing(cluster) == set()
-    cluster[old].config = CONFIG
-    cluster.restart(old)
-    cluster.advance(1_000)
-
-    assert stopped(cluster) == {odd: "diverged"}
 
 
 @pytest.mark.parametrize("seed", range(30))
