@@ -4,8 +4,6 @@ import asyncio
 import json
 
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import TestServer
 
 from raftq_k8s.client import Client
 from raftq_k8s.client.uploads import MAX_REQUEST_BYTES
@@ -68,24 +66,6 @@ async def test_command_saves_what_an_agent_has_or_leads_to_the_volume(tmp_path):
         assert "salvage DIR" in ended.errors
     exported = await run_command("snapshot", "show", restarted.data, "--document")
     assert json.loads(exported.output) == {"seat": "sold"}
-
-
-async def test_command_refuses_an_empty_backup_that_an_agent_serves_with_status_200(tmp_path):
-    """Agents up to 0.11.0 do that after a restart without a quorum, and a user saves a backup before an upgrade."""
-
-    async def respond(request):
-        if request.path == "/v1/status":
-            return web.json_response({"cluster": "other", "applied_index": 0})
-        if request.path == "/v1/snapshot":
-            return web.Response(body=backup(index=0, text=b"{}"), headers={"X-Raftq-Applied-Index": "0"})
-        return web.json_response({"type": "urn:raftq:problem:no-leader", "status": 503}, status=503)
-
-    application = web.Application()
-    application.router.add_get("/{path:.*}", respond)
-    async with TestServer(application) as agent:
-        ended = await run_command("snapshot", "save", tmp_path / "saved", f"--server={agent.make_url('')}")
-    assert (ended.code, ended.output, files(tmp_path)) == (3, "", {})
-    assert "salvage DIR" in ended.errors
 
 
 async def test_new_cluster_serves_its_empty_document(tmp_path):

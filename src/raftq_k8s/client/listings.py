@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import msgspec
 
-from raftq_k8s.client.errors import InvalidResponse, Unavailable
-from raftq_k8s.client.http import DATA_PATH, HttpRequest, HttpResponse
+from raftq_k8s.client.errors import InvalidResponse
+from raftq_k8s.client.http import DATA_PATH, HttpRequest
 from raftq_k8s.client.models import decode
 from raftq_k8s.state.listings import Listing
 
@@ -23,7 +23,6 @@ class ListedValue(msgspec.Struct, gc=False):
 class ListingResponse(msgspec.Struct):
     revision: int
     keys: msgspec.Raw
-    order: str | None = None
 
     def pieces(self) -> Iterator[dict[str, ListedValue]]:
         """Yield the keys in order, some thousands at a time. Raises `InvalidResponse`."""
@@ -48,11 +47,3 @@ def request_for(listing: Listing, consistency: str) -> HttpRequest:
     limit = None if listing.limit is None else f"{listing.limit:d}"
     query = msgspec.structs.asdict(listing) | {"limit": limit, "consistency": consistency}
     return HttpRequest("GET", DATA_PATH, {name: value for name, value in query.items() if value is not None})
-
-
-def decode_listing(response: HttpResponse, listing: Listing) -> ListingResponse:
-    """Decode a response. Raises `InvalidResponse`, or `Unavailable` if the agent has ignored the listing's order."""
-    found = decode(response.body, ListingResponse)
-    if listing.order not in (None, found.order):
-        raise Unavailable(f"{response.server} cannot list keys by name until its agent is upgraded to 0.15.0 or later")
-    return found

@@ -5,16 +5,15 @@ import random
 
 import pytest
 
-from raftq_k8s.client import InvalidResponse, Unavailable, listings
-from raftq_k8s.client.http import HttpResponse
-from raftq_k8s.state.listings import Listing
+from raftq_k8s.client import InvalidResponse, listings
+from raftq_k8s.client.models import decode
 
 LISTING_AS_VALUE = {"a": {"revision": 1, "value": 2}, "b": {"revision": 3, "value": 4}}
 MISLEADING = ['},"x":{"revision":', "a},", "\\", '"', "é", ""]
 
 
-def decoded(body, **fields):
-    found = listings.decode_listing(HttpResponse("http://a-0", 200, {}, body), Listing(**fields))
+def decoded(body):
+    found = decode(body, listings.ListingResponse)
     items = (item for piece in found.pieces() for item in piece.items())
     return [(key, {"revision": at.revision, "value": json.loads(bytes(at.value))}) for key, at in items]
 
@@ -32,7 +31,7 @@ def test_no_key_or_value_is_cut(monkeypatch, piece_bytes):
 def test_large_listing_is_never_decoded_at_once():
     keys = {f"a/{number}": {"revision": number, "value": {"a": {}, "b": 1}} for number in range(30_000)}
     body = json.dumps({"revision": 9, "keys": keys}, separators=(",", ":")).encode()
-    found = listings.decode_listing(HttpResponse("http://a-0", 200, {}, body), Listing())
+    found = decode(body, listings.ListingResponse)
     assert [key for piece in found.pieces() for key in piece] == list(keys)
     assert max(map(len, found.pieces())) < len(keys) / 5
 
@@ -41,8 +40,3 @@ def test_large_listing_is_never_decoded_at_once():
 def test_response_that_is_no_listing_is_refused(keys):
     with pytest.raises(InvalidResponse):
         decoded(b'{"revision":1,"keys":%b}' % keys)
-
-
-def test_ignored_order_is_a_temporary_error():
-    with pytest.raises(Unavailable, match="upgrade"):
-        decoded(b'{"revision":1,"keys":{}}', order="name")

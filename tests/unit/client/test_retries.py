@@ -215,27 +215,16 @@ async def test_snapshot_comes_from_an_agent_that_has_applied_something():
         assert [chunk async for chunk in snapshot.chunks] == [b"backup"]
 
 
-def backup_up_to(index):
-    """Return the response of an agent that ignores the parameter `consistency`, as those up to 0.14.1 do."""
-    return Reply(200, b"backup", (("X-Raftq-Applied-Index", str(index)),))
-
-
 CONFIRMED = Reply(304, headers=(("ETag", '"9"'),))
 
 
 async def test_snapshot_comes_from_an_agent_that_has_a_leader():
     async with (
-        ScriptedServer(problem(503, "no-leader"), backup_up_to(1)) as isolated,
-        ScriptedServer(lambda request: backup_up_to(9) if "snapshot" in str(request) else CONFIRMED) as second,
+        ScriptedServer(problem(503, "no-leader"), Reply(200, b"stale")) as isolated,
+        ScriptedServer(lambda request: Reply(200, b"backup") if "snapshot" in str(request) else CONFIRMED) as second,
         Client([isolated.url, second.url]).snapshot() as snapshot,
     ):
         assert snapshot.server == second.url
-
-
-async def test_snapshot_that_lacks_a_confirmed_write_is_refused():
-    async with ScriptedServer(CONFIRMED, backup_up_to(8)) as service:
-        with pytest.raises(Unavailable):
-            await Client(service.url).snapshot().__aenter__()
 
 
 async def test_timeout_reports_earlier_reason_of_server():
