@@ -179,7 +179,7 @@ def test_exit_of_the_event_loop_hands_over_and_does_not_interrupt_the_clean_up(l
 async def test_work_that_has_just_suppressed_a_cancellation_of_its_own_is_still_cancelled(link):
     async def work(token):
         while True:
-            asyncio.current_task().cancel()  # without `uncancel`, as a failing `TaskGroup` does before Python 3.13
+            asyncio.current_task().cancel()  # the work never calls `uncancel`
             with pytest.raises(asyncio.CancelledError):
                 await asyncio.sleep(1)
             await asyncio.sleep(0.013)
