@@ -13,6 +13,7 @@ from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.doctor.installation.snapshot import Events, ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Event, PersistentVolumeClaim, Pod, StatefulSet, StorageClass
+from tests.support.cli.fixtures import selecting
 
 IMAGE = "registry.example.org/raftq:0.2.0"
 CREATED_AT = datetime.fromisoformat("2026-01-05T09:00:00Z").timestamp()
@@ -153,9 +154,14 @@ def seen(pods=(), claims=(), events=(), classes=None, logs={}, replicas=None, he
     return ReleaseSnapshot(releases=(release,), helm=helm)
 
 
+def diagnosis_of(snapshot, place=SHOP):
+    with selecting(place):
+        return diagnose(snapshot)
+
+
 def findings(*objects, place=SHOP, **others):
     """What the doctor says of them. Arguments as for `seen`."""
-    return diagnose(seen(*objects, **others), place).findings
+    return diagnosis_of(seen(*objects, **others), place).findings
 
 
 def advised_values(advice):

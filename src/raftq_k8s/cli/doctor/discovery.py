@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from copy import replace
 
 from raftq_k8s.cli.common.findings import Finding, Severity
-from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.doctor.installation.issue import with_commands
 from raftq_k8s.kube.objects import Service
 
@@ -16,9 +16,7 @@ CHECK = "discovery"
 _CONSEQUENCES = ("leader", "voters", "label", "DNS", "peers")
 
 
-def check_discovery(
-    services: Iterable[Service], name: str, label_key: str, place: KubeContext = ANY_CLUSTER
-) -> Iterator[Finding]:
+def check_discovery(services: Iterable[Service], name: str, label_key: str) -> Iterator[Finding]:
     """Report an error if the Service `name`, which is the agents' setting `service`, selects the key `label_key`."""
     selector = next((each.spec.selector for each in services if each.metadata.name == name), None) or {}
     if label_key not in selector:
@@ -33,7 +31,9 @@ def check_discovery(
         "the label from its selector, in your manifests and with this command:"
     )
     patch = f'{{"spec": {{"selector": {{"{label_key}": null}}}}}}'
-    yield Finding.error(CHECK, found, with_commands(advice, [place.kubectl(f"patch service {name} --patch '{patch}'")]))
+    yield Finding.error(
+        CHECK, found, with_commands(advice, [selected().kubectl(f"patch service {name} --patch '{patch}'")])
+    )
 
 
 def refer_to_discovery(findings: Sequence[Finding]) -> list[Finding]:

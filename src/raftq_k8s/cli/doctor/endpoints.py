@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.installations import NAME_LABEL, list_installed
-from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.doctor.installation.issue import with_commands
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.pod_model import FOLLOWER, LEADER
@@ -196,11 +196,7 @@ def selects_leader(selector: Mapping[str, str], label_key: str, labels: Mapping[
 
 
 def check_endpoints(
-    services: Sequence[ServiceEndpoints],
-    leader: MemberId | None,
-    place: KubeContext = NO_KUBECONFIG,
-    *,
-    is_outage_explained: bool,
+    services: Sequence[ServiceEndpoints], leader: MemberId | None, *, is_outage_explained: bool
 ) -> Iterator[Finding]:
     """Check that each Service routes to the leader and to no other pod.
 
@@ -212,24 +208,24 @@ def check_endpoints(
     working = []
     for service in services:
         name, targets = service.name, service.targets
-        describe = place.kubectl(f"describe service {name}")
-        list_slices = place.kubectl(f"get endpointslices --selector {SERVICE_LABEL}={name}")
+        describe = selected().kubectl(f"describe service {name}")
+        list_slices = selected().kubectl(f"get endpointslices --selector {SERVICE_LABEL}={name}")
         check_selector = (
             f"compare the Service's selector with the labels of {leader} ({describe}); if they match and the "
             "problem persists, check kube-controller-manager"
         )
         if service.mismatch is not None:
-            key, selected, actual = service.mismatch
-            found = f"the Service {name} selects no pod: its selector has {key}={selected}"
+            key, wanted, actual = service.mismatch
+            found = f"the Service {name} selects no pod: its selector has {key}={wanted}"
             advice = f"if the Service should route to the leader, change that label in its selector to {key}={actual}:"
-            yield Finding.warning(CHECK, found, with_commands(advice, [place.kubectl(f"edit service {name}")]))
+            yield Finding.warning(CHECK, found, with_commands(advice, [selected().kubectl(f"edit service {name}")]))
         elif service.is_direct and leader is not None and targets != {leader} and (targets or not is_outage_explained):
             found = f"the direct route {name} routes to {', '.join(sorted(targets)) or 'no pod'} instead of {leader}"
             advice = (
                 "a leader repairs the route within 15 s; if the problem persists, look for a missing RBAC permission, "
                 "a rejected write, or an EndpointSlice that the agents did not create:"
             )
-            commands = [place.kubectl(f"logs {leader} --container agent"), list_slices]
+            commands = [selected().kubectl(f"logs {leader} --container agent"), list_slices]
             yield Finding.error(CHECK, found, with_commands(advice, commands))
         elif not targets:
             if not is_outage_explained:
@@ -246,7 +242,7 @@ def check_endpoints(
                 found = f"Kubernetes has published no endpoint for the Service {name}, which has only the leader's own"
                 yield Finding.warning(CHECK, found, check_selector)
         elif service.is_direct and service.ports.keys() != service.published_ports:
-            yield _describe_direct_ports(service, place)
+            yield _describe_direct_ports(service)
         elif missing := service.unresolved_ports:
             found = f"the Service {name} has a targetPort that the pod does not declare: {', '.join(map(str, missing))}"
             yield Finding.error(CHECK, found, "set targetPort to the name or the number of a container port")
@@ -256,10 +252,10 @@ def check_endpoints(
         yield Finding.ok(CHECK, f"{', '.join(working)} {'routes' if len(working) == 1 else 'route'} to {leader}")
 
 
-def _describe_direct_ports(service: ServiceEndpoints, place: KubeContext) -> Finding:
+def _describe_direct_ports(service: ServiceEndpoints) -> Finding:
     commands = [
-        place.kubectl(f"describe service {service.name}"),
-        place.kubectl(f"describe endpointslices --selector {SERVICE_LABEL}={service.name}"),
+        selected().kubectl(f"describe service {service.name}"),
+        selected().kubectl(f"describe endpointslices --selector {SERVICE_LABEL}={service.name}"),
     ]
     requirement = "the agents have the permission to list Services"
     if missing := sorted(service.ports.keys() - service.published_ports):

@@ -2,7 +2,6 @@
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.installations import installation_of, label_key_of, list_installed
-from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints, read_selecting_services
 from raftq_k8s.cli.doctor.installation.backups import Backups
 from raftq_k8s.cli.doctor.installation.diagnosis import Diagnosis, diagnose
@@ -35,7 +34,7 @@ class RemoteReader:
         except KubeError as error:
             return Diagnosis((Finding(Severity.ERROR, "kubernetes", str(error), "try again"),), bool(self.remote.pods))
         self._services = seen.services
-        return diagnose(seen, selected(), self._release)
+        return diagnose(seen)
 
     async def read_monitoring(self) -> Monitoring:
         return await self.remote.wait_for(read_monitoring(self._api, self._release))

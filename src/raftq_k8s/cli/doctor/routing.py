@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from copy import replace
 
 from raftq_k8s.cli.common.findings import Finding
-from raftq_k8s.cli.common.suggestions import NO_KUBECONFIG, KubeContext
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints, check_endpoints
 from raftq_k8s.cli.doctor.installation.issue import PodFinding, with_commands
 from raftq_k8s.controllers.handover.decision import StayReason
@@ -28,10 +28,7 @@ def is_superseded(known: PodFinding, cluster: ClusterView) -> bool:
 
 
 def check_routing(
-    cluster: ClusterView,
-    services: Sequence[ServiceEndpoints] | None,
-    known: Sequence[PodFinding] = (),
-    place: KubeContext = NO_KUBECONFIG,
+    cluster: ClusterView, services: Sequence[ServiceEndpoints] | None, known: Sequence[PodFinding] = ()
 ) -> Iterator[Finding]:
     """Check that traffic reaches the leader, and that other pods could take over. Yield the findings.
 
@@ -59,17 +56,17 @@ def check_routing(
         empty = [each.name for each in services or () if not each.targets and each.mismatch is None]
         if empty and cluster.has_problem(problems.NO_ENDPOINT):
             found += f" These Services have no endpoint: {', '.join(empty)}."
-        yield Finding.error("routing", found, _advise(cluster, known, place, is_diagnosed=cluster.leader in diagnosed))
+        yield Finding.error("routing", found, _advise(cluster, known, is_diagnosed=cluster.leader in diagnosed))
     if services is not None:
         is_explained = has_no_label or cluster.has_problem(problems.NO_ENDPOINT) or cluster.leader in diagnosed
         # The check `clusters` explains a route to another cluster, which neither a selector nor a permission causes.
         own = [each for each in services if set(each.targets).isdisjoint(cluster.other_clusters)]
         if own or not services:
-            yield from check_endpoints(own, serving, place, is_outage_explained=is_explained)
+            yield from check_endpoints(own, serving, is_outage_explained=is_explained)
         yield from _check_gaps(cluster, services)
     yield from _check_ports(cluster)
-    yield from _check_bridge_rejection(cluster, place)
-    yield from _check_standbys(cluster, known, diagnosed, place)
+    yield from _check_bridge_rejection(cluster)
+    yield from _check_standbys(cluster, known, diagnosed)
 
 
 def _check_ports(cluster: ClusterView) -> Iterator[Finding]:
@@ -88,7 +85,7 @@ def _check_ports(cluster: ClusterView) -> Iterator[Finding]:
         yield Finding.warning("ports", f"the leader {cluster.leader} is ready, but {silence}", advice)
 
 
-def _check_bridge_rejection(cluster: ClusterView, place: KubeContext) -> Iterator[Finding]:
+def _check_bridge_rejection(cluster: ClusterView) -> Iterator[Finding]:
     if cluster.label and cluster.label.bridge_rejection:
         found = (
             "the Kubernetes API rejected the leader's write to the bridge, so Services that select the leader label "
@@ -99,7 +96,7 @@ def _check_bridge_rejection(cluster: ClusterView, place: KubeContext) -> Iterato
             "apply deploy/manifests/admission.yaml of the agents' version with kubectl. This warning stays until the "
             "leader changes, so check the result with a transfer:"
         )
-        yield Finding.warning("bridge", found, with_commands(advice, [place.raftq("transfer")]))
+        yield Finding.warning("bridge", found, with_commands(advice, [selected().raftq("transfer")]))
 
 
 def _check_gaps(cluster: ClusterView, services: Sequence[ServiceEndpoints]) -> Iterator[Finding]:
@@ -120,18 +117,16 @@ def _check_gaps(cluster: ClusterView, services: Sequence[ServiceEndpoints]) -> I
             yield Finding.warning("ingress", found, advice)
 
 
-def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: KubeContext, *, is_diagnosed: bool) -> str:
+def _advise(cluster: ClusterView, known: Sequence[PodFinding], *, is_diagnosed: bool) -> str:
     """Return advice for the first routing problem that the agents report. The agents list root causes first."""
     leader = cluster.leader or "POD"
     problem = cluster.routing_problems[0]
-    handover = _advise_handover(cluster, problem.handover_blocked, known, place)
+    handover = _advise_handover(cluster, problem.handover_blocked, known)
     match problem.code:
         case problems.POD_NOT_READY:
             if is_diagnosed:
                 return "\n".join([f"fix the problem with {leader} that another finding reports", *handover])
-            return "\n".join(
-                [with_commands("find out why the pod is not ready:", _inspect(leader, known, place)), *handover]
-            )
+            return "\n".join([with_commands("find out why the pod is not ready:", _inspect(leader, known)), *handover])
         case problems.APPLICATION_UNHEALTHY:
             advice = (
                 f"check the application's log in {leader}, and that the application listens on its ports; if you use "
@@ -140,41 +135,37 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: KubeContex
             return "\n".join([advice, *handover])
         case problems.NO_ENDPOINT:
             advice = f"if this persists, check that {leader} is ready and has the leader label (see {_GUIDE})"
-            return with_commands(advice, [place.kubectl("get pods --show-labels")])
+            return with_commands(advice, [selected().kubectl("get pods --show-labels")])
         case problems.DIRECT_ROUTE:
             advice = (
                 "if the Service was deleted, restore it with a Helm upgrade. Otherwise, the leader's log shows why it "
                 "cannot repair the route (see docs/runbooks/RaftqDirectRouteEmpty.md):"
             )
-            return with_commands(advice, [place.kubectl(f"logs {leader} --container agent")])
+            return with_commands(advice, [selected().kubectl(f"logs {leader} --container agent")])
         case _:  # a problem code from a newer version of raftq
             return f"see {_GUIDE}"
 
 
-def _advise_handover(
-    cluster: ClusterView, blocked: str | None, known: Sequence[PodFinding], place: KubeContext
-) -> Iterator[str]:
+def _advise_handover(cluster: ClusterView, blocked: str | None, known: Sequence[PodFinding]) -> Iterator[str]:
     unready = {pod for each in known for pod in each.pods}
     for each in cluster.members:
         if each.role == "follower" and not each.is_unhealthy and each.name not in unready:
-            yield with_commands("to move the traffic now, run:", [place.raftq(f"transfer {each.name}")])
+            yield with_commands("to move the traffic now, run:", [selected().raftq(f"transfer {each.name}")])
             break
     if blocked == StayReason.PAUSED:
-        yield with_commands("to let the leader hand over automatically, end the pause:", [place.raftq("resume")])
+        yield with_commands("to let the leader hand over automatically, end the pause:", [selected().raftq("resume")])
     elif blocked == StayReason.DISABLED:
         yield "to let the leader hand over automatically, set the Helm value followPodReadiness to true"
 
 
-def _inspect(pod: str, known: Sequence[PodFinding], place: KubeContext) -> Iterator[str]:
-    yield place.kubectl(f"describe pod {pod}")
+def _inspect(pod: str, known: Sequence[PodFinding]) -> Iterator[str]:
+    yield selected().kubectl(f"describe pod {pod}")
     container = next((each.unready_container for each in known if pod in each.pods and each.unready_container), None)
     if container is not None:
-        yield place.kubectl(f"logs {pod} --container {container}")
+        yield selected().kubectl(f"logs {pod} --container {container}")
 
 
-def _check_standbys(
-    cluster: ClusterView, known: Sequence[PodFinding], diagnosed: set[str], place: KubeContext
-) -> Iterator[Finding]:
+def _check_standbys(cluster: ClusterView, known: Sequence[PodFinding], diagnosed: set[str]) -> Iterator[Finding]:
     """Warn about followers whose pod is not ready or whose application is unhealthy.
 
     Such a follower could not serve traffic after a failover. Unreachable followers and the pods in `diagnosed` are
@@ -191,5 +182,5 @@ def _check_standbys(
     advice = "find and fix the cause in these pods, so that they can serve traffic after a failover"
     if any(each.application_healthy is False for each in reported):
         advice += "; also check that the application listens on its ports, and passes its health check if it has one"
-    commands = [line for each in reported if each.pod_ready is False for line in _inspect(each.name, known, place)]
+    commands = [line for each in reported if each.pod_ready is False for line in _inspect(each.name, known)]
     yield Finding.warning("standby", f"{', '.join(states)}; {remaining}", with_commands(advice, commands))

@@ -12,7 +12,7 @@ import pytest
 
 from raftq_k8s.api.cluster_view import StatusReport
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.common.suggestions import KubeContext
+from raftq_k8s.cli.common.suggestions import KubeContext, select
 from raftq_k8s.cli.doctor import cluster as checks
 from raftq_k8s.cli.doctor.cluster import MemberTiming, check_members, clock_difference_s, read_timing
 from raftq_k8s.client.errors import ProblemDetails, RequestRejected, TokenUnreadable, Unauthorized, Unreachable
@@ -324,7 +324,7 @@ async def test_member_that_stores_nothing_is_found_just_after_it_has_reconnected
     monkeypatch.setattr(checks, "_SECOND_LOOK_S", 0)
     monkeypatch.setattr(checks, "fetch_timing", AsyncMock(return_value=MemberTiming(0.0, election_timeout_s=0.4)))
     monkeypatch.setattr(checks, "fetch_view", AsyncMock(return_value=cluster(by_member={2: SILENT})))
-    findings = await checks.check_cluster(cluster(by_member={2: {"lag": 1}}), None, checks.NO_KUBECONFIG)
+    findings = await checks.check_cluster(cluster(by_member={2: {"lag": 1}}), None)
     assert states(findings)["replication"] is Severity.WARNING
 
 
@@ -344,7 +344,8 @@ def test_only_repeated_recent_unplanned_elections_are_a_warning(reasons, cause, 
 
 
 def archive_findings(**member):
-    findings = check_members(cluster(by_member={1: member}), {}, KubeContext("shop", context="prod"))
+    select(KubeContext("shop", context="prod"))
+    findings = check_members(cluster(by_member={1: member}), {})
     return [each for each in findings if each.check == "archives"]
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.output import as_text
-from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
 from raftq_k8s.cli.doctor import command, endpoints, environment
 from raftq_k8s.cli.doctor.command import _servers_to_ask
 from raftq_k8s.cli.doctor.installation.diagnosis import Diagnosis
@@ -75,9 +75,7 @@ async def test_pod_checks_the_endpoints_of_the_services_if_it_may(monkeypatch, p
     lists = {"services": [service("web")], "endpointslices": [endpoint_slice("web", "raftq-2")]} if may_list else {}
     monkeypatch.setattr(KubeClientConfig, "in_cluster", lambda: None)
     monkeypatch.setattr(endpoints, "KubeClient", lambda config: ListedRoutes(**lists))
-    found = await command._check_routing(
-        view, command._read_routes(planned._replace(kubernetes=True), None), (), KubeContext()
-    )
+    found = await command._check_routing(view, command._read_routes(planned._replace(kubernetes=True), None), ())
     assert [(each.check, each.state) for each in found] == [("routing", Severity.ERROR), ("endpoints", state)]
 
 

@@ -9,13 +9,13 @@ import pytest
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.doctor import command, environment
-from raftq_k8s.cli.doctor.installation.diagnosis import Diagnosis, diagnose
+from raftq_k8s.cli.doctor.installation.diagnosis import Diagnosis
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClientConfig
 from raftq_k8s.kube.objects import Service
 from tests.support.cli.cluster_views import cluster
 from tests.support.cli.listed_routes import ListedRoutes, service
-from tests.support.cli.stuck_objects import SHOP, ready_pod, seen
+from tests.support.cli.stuck_objects import diagnosis_of, ready_pod, seen
 
 
 def findings(*services, label_key="role"):
@@ -24,7 +24,7 @@ def findings(*services, label_key="role"):
     settings = {"RAFTQ_SERVICE": "store", "RAFTQ_LABEL_KEY": label_key}
     pod["spec"]["containers"][0]["env"] = [{"name": name, "value": value} for name, value in settings.items()]
     listed = tuple(go_json.convert(each, Service) for each in services)
-    return diagnose(replace(seen([pod]), services=listed), SHOP).findings
+    return diagnosis_of(replace(seen([pod]), services=listed)).findings
 
 
 @pytest.mark.parametrize(("key", "value"), [("role", "leader"), ("role", "follower"), ("example.org/part", "leader")])

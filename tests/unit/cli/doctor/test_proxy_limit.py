@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.doctor.installation.snapshot import ReleaseSnapshot
 from raftq_k8s.cli.doctor.proxy_limit import check_proxies
 from raftq_k8s.kube import go_json
@@ -16,7 +15,7 @@ from raftq_k8s.kube.objects import Pod
 from raftq_k8s.proxy.forwarder import DropReason
 from raftq_k8s.proxy.metrics import respond
 from tests.support.cli.fake_pods_api import pod
-from tests.support.cli.stuck_objects import IMAGE, SHOP, advised_values, findings, ready_pod, seen
+from tests.support.cli.stuck_objects import IMAGE, advised_values, diagnosis_of, findings, ready_pod, seen
 from tests.support.kube.closed_port import closed_port
 
 METRICS_PORT = 7481
@@ -76,7 +75,7 @@ def test_limit_below_one_core_gives_one_warning_for_all_pods(cpu):
     assert cpu in finding.found
 
 
-@pytest.mark.parametrize("cpu", [None, "1", "1500m"])
+@pytest.mark.parametrize("cpu", [None, "0", "1", "1500m"])
 def test_proxy_that_may_use_a_whole_core_gives_no_warning(cpu):
     assert findings(pods(cpu)) == ()
 
@@ -95,6 +94,6 @@ def test_subchart_gets_the_name_of_the_helm_value_but_no_lines():
 def test_sidecar_gets_no_helm_value():
     [release] = seen(pods("100m")).releases
     release.statefulset.metadata.labels["raftq.io/sidecar"] = "raftq"
-    [finding] = diagnose(ReleaseSnapshot(releases=(release,)), SHOP).findings
+    [finding] = diagnosis_of(ReleaseSnapshot(releases=(release,))).findings
     assert "proxy.resources" not in finding.advice
     assert "--resources limits.cpu=1" in finding.advice

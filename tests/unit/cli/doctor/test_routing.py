@@ -3,10 +3,9 @@
 import pytest
 
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.common.suggestions import KubeContext
+from raftq_k8s.cli.common.suggestions import KubeContext, select
 from raftq_k8s.cli.doctor.cluster import check_members
 from raftq_k8s.cli.doctor.endpoints import check_endpoints, read_selecting_services
-from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.controllers.handover.decision import StayReason
 from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES
@@ -14,7 +13,7 @@ from raftq_k8s.status.verdict.facts import HealthReport, LabelReport, PortReport
 from raftq_k8s.status.verdict.problems import describe_replacement, find_routing_problems
 from tests.support.cli.cluster_views import cluster, routed
 from tests.support.cli.listed_routes import POD_LABELS, ListedRoutes, service
-from tests.support.cli.stuck_objects import BACK_OFF, RUNNING, SHOP, container, metadata, pod, seen, terminated
+from tests.support.cli.stuck_objects import BACK_OFF, RUNNING, container, diagnosis_of, metadata, pod, seen, terminated
 
 UNREADY = {"pod_ready": False}
 FAILING = {"application_healthy": False}
@@ -32,9 +31,7 @@ def unready_leader(others=None):
 
 def diagnosed(application, *numbers):
     """Return what `doctor.release` finds in pods whose agent is ready."""
-    return diagnose(
-        seen([pod(each, container(RUNNING, ready=True), application) for each in numbers]), SHOP
-    ).pod_findings
+    return diagnosis_of(seen([pod(each, container(RUNNING, ready=True), application) for each in numbers])).pod_findings
 
 
 def test_healthy_cluster_has_no_finding():
@@ -83,8 +80,8 @@ def test_only_the_actual_obstacle_to_a_handover_gets_advice(blocked):
 
 def test_commands_reach_the_cluster_that_was_examined():
     view = cluster(by_member={0: UNREADY, 1: UNREADY}, routing_problems=problems(**UNREADY, handover_blocked="paused"))
-    place = KubeContext("shop", "test", "mail")
-    found = check_routing(view, None, diagnosed(NOT_READY, 0, 1), place)
+    select(KubeContext("shop", "test", "mail"))
+    found = check_routing(view, None, diagnosed(NOT_READY, 0, 1))
     assert [line.strip() for each in found for line in each.advice.splitlines() if line.startswith(" ")] == [
         "kubectl --context test --namespace shop describe pod raftq-0",
         "kubectl --context test --namespace shop logs raftq-0 --container web",

@@ -8,17 +8,21 @@ from types import SimpleNamespace
 import pytest
 
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.common.suggestions import KubeContext
+from raftq_k8s.cli.common.suggestions import KubeContext, select
 from raftq_k8s.cli.optional.singleton_checks import check_keep, check_singletons, check_trials
 from raftq_k8s.client import Client
 from raftq_k8s.status.elections import ElectionList, ElectionStatus, TrialStatus
 
 JOBS = ElectionStatus("shop", "jobs", "jobs-a", True, 7, None, ("jobs-b",), 10_000, None)
 KEEPS = replace(JOBS, stops_within_ms=None, may_watch_pods=True)
-PLACE = KubeContext("raftq", "prod")
 SLEEPS = {"lifecycle": {"preStop": {"sleep": {"seconds": 5}}}}
 DRAINS = {"lifecycle": {"preStop": {"exec": {"command": ["/drain"]}}}}
 PROXY = {"name": "linkerd-proxy"}
+
+
+@pytest.fixture(autouse=True)
+def in_prod():
+    select(KubeContext("raftq", "prod"))
 
 
 def pod(*options, container=None, beside=(), **spec):
@@ -38,11 +42,11 @@ def pod(*options, container=None, beside=(), **spec):
     ids=["permitted", "no keep", "no holder", "outside Kubernetes"],
 )
 def test_singleton_that_lacks_nothing_is_not_mentioned(election):
-    assert [*check_keep([election], {}, None, PLACE)] == []
+    assert [*check_keep([election], {}, None)] == []
 
 
 def test_unchecked_permission_is_not_reported_as_missing():
-    [finding] = check_keep([replace(KEEPS, may_watch_pods=None)], {}, None, PLACE)
+    [finding] = check_keep([replace(KEEPS, may_watch_pods=None)], {}, None)
     assert finding.state is Severity.SKIPPED
 
 
@@ -57,7 +61,7 @@ async def test_missing_permission_is_reported_once_for_a_namespace_with_its_comm
         return {("raftq", "raftq-0"): {"spec": {"serviceAccountName": "agents"}}}.get((namespace, name))
 
     view = SimpleNamespace(asked="raftq-0", leader=None, members=())
-    [finding] = await check_singletons(fetch, view, PLACE, read_pod if has_kubeconfig else None)
+    [finding] = await check_singletons(fetch, view, read_pod if has_kubeconfig else None)
     _, role, binding = finding.advice.splitlines()
     assert (finding.state, "shop/jobs, shop/mail" in finding.found) == (Severity.WARNING, True)
     assert "kubectl --context prod --namespace shop create role raftq-programs --verb=get,list,watch" in role
@@ -80,7 +84,7 @@ async def test_missing_permission_is_reported_once_for_a_namespace_with_its_comm
 )
 def test_hooks_and_proxies_matter_only_where_the_pods_status_is_no_proof(options, fields, named):
     def check(**more):
-        return [*check_keep([KEEPS], {("shop", "jobs-a"): pod(*options, **fields, **more)}, None, PLACE)]
+        return [*check_keep([KEEPS], {("shop", "jobs-a"): pod(*options, **fields, **more)}, None)]
 
     assert check() == []
     found = [each.found for each in check(runtimeClassName="gvisor")]
@@ -104,7 +108,7 @@ async def test_failed_trial_is_reported_with_the_pod_and_the_deployment():
     async def fetch():
         return ElectionList((election,))
 
-    [finding] = await check_singletons(fetch, SimpleNamespace(asked="raftq-0"), PLACE, None)
+    [finding] = await check_singletons(fetch, SimpleNamespace(asked="raftq-0"), None)
     assert (finding.state, "my-jobs-new" in finding.found) == (Severity.WARNING, True)
     assert re.findall("kubectl --context prod --namespace shop (.*)", finding.advice) == [
         "logs my-jobs-new-c --previous --container CONTAINER",
@@ -116,10 +120,10 @@ async def test_failed_trial_is_reported_with_the_pod_and_the_deployment():
 @pytest.mark.parametrize("outcome", ["running", "passed"])
 def test_failed_trial_of_a_superseded_revision_is_not_reported(outcome):
     trials = (TrialStatus("jobs-old", "failed"), TrialStatus("jobs-new", outcome))
-    assert list(check_trials([replace(JOBS, trials=trials)], PLACE)) == []
+    assert list(check_trials([replace(JOBS, trials=trials)])) == []
 
 
 def test_deployment_is_not_guessed_from_a_truncated_name():
     election = replace(JOBS, trials=(TrialStatus(f"jobs-{'x' * 53}", "failed"),))
-    [finding] = check_trials([election], PLACE)
+    [finding] = check_trials([election])
     assert finding.advice.endswith("deployment/DEPLOYMENT")

@@ -4,7 +4,6 @@ import pytest
 
 from raftq_k8s.cli.doctor.command import describe_installation
 from raftq_k8s.cli.doctor.endpoints import Mismatch
-from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.doctor.installation.snapshot import ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
@@ -12,7 +11,7 @@ from raftq_k8s.status.routing import Outage
 from raftq_k8s.status.verdict.facts import Installation, LabelReport
 from raftq_k8s.status.verdict.traffic import REACHES_NO_LEADER, TrafficState, judge_traffic
 from tests.support.cli.cluster_views import cluster, routed
-from tests.support.cli.stuck_objects import SHOP, ready_pod
+from tests.support.cli.stuck_objects import diagnosis_of, ready_pod
 
 HEALTHY = cluster(leader_endpoints=("raftq-0",))
 WORKING = routed("raftq-leader", "raftq-0")
@@ -97,5 +96,5 @@ def test_silent_agents_mean_an_outage_only_if_no_pod_is_ready(pods, denied, stat
     releases = (
         () if pods is None else (ReleaseObjects(name="raftq", pods=tuple(go_json.convert(each, Pod) for each in pods)),)
     )
-    diagnosis = diagnose(ReleaseSnapshot(releases=releases, denied=denied), SHOP)
+    diagnosis = diagnosis_of(ReleaseSnapshot(releases=releases, denied=denied))
     assert judge_traffic(None, describe_installation(diagnosis, None)).state is state

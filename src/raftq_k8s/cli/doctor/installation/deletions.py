@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.installations import AGENT
-from raftq_k8s.cli.common.suggestions import KubeContext
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.doctor.installation.issue import LOST_VOLUME_GUIDE, with_commands
 from raftq_k8s.kube.objects import ObjectMeta, Pod
 from raftq_k8s.kube.resources import Resource
@@ -43,7 +43,7 @@ def find_deleted_accounts(
     return deleted
 
 
-def check_accounts(deleted: Mapping[DeletedAccount, Sequence[str]], place: KubeContext) -> Iterator[Finding]:
+def check_accounts(deleted: Mapping[DeletedAccount, Sequence[str]]) -> Iterator[Finding]:
     """Yield an error for each ServiceAccount that `find_deleted_accounts` has returned."""
     replace = "delete these pods one at a time, the leader's pod last"
     for (account, is_recreated), pods in deleted.items():
@@ -54,7 +54,7 @@ def check_accounts(deleted: Mapping[DeletedAccount, Sequence[str]], place: KubeC
             cause = "no longer exists, so"
             create = with_commands(
                 "if the StatefulSet still uses this ServiceAccount, create it again:",
-                [place.kubectl(f"create serviceaccount {account}")],
+                [selected().kubectl(f"create serviceaccount {account}")],
             )
             advice = f"{create}\nThe old tokens stay invalid, so then {replace}."
         found = (
@@ -64,7 +64,7 @@ def check_accounts(deleted: Mapping[DeletedAccount, Sequence[str]], place: KubeC
         yield Finding.error("account", found, advice)
 
 
-def check_deleted_claims(pods: Iterable[Pod], deleted: Set[str], place: KubeContext) -> Iterator[Finding]:
+def check_deleted_claims(pods: Iterable[Pod], deleted: Set[str]) -> Iterator[Finding]:
     """Report the PVCs among `deleted` that the running agents in `pods` have mounted."""
     claims = sorted(
         claim
@@ -76,6 +76,6 @@ def check_deleted_claims(pods: Iterable[Pod], deleted: Set[str], place: KubeCont
     )
     if claims:
         found = f"{', '.join(claims)}: the PVC is being deleted, so its data is lost as soon as its pod is replaced"
-        advice = with_commands("save a snapshot first:", [place.raftq("snapshot save FILE")])
+        advice = with_commands("save a snapshot first:", [selected().raftq("snapshot save FILE")])
         then = f"If a member leads, then replace one pod at a time (see {LOST_VOLUME_GUIDE})"
         yield Finding.warning("volume", found, f"{advice}\n{then}")

@@ -6,12 +6,11 @@ a pod cannot be scheduled because its volume is missing, only the missing volume
 
 import shlex
 from collections.abc import Iterator, Sequence
-from copy import replace
 from typing import Final, NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.installations import AGENT, agent_variable, label_key_of
-from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, selected
 from raftq_k8s.cli.doctor.discovery import check_discovery
 from raftq_k8s.cli.doctor.installation.containers import check_container, check_gates, check_restarts
 from raftq_k8s.cli.doctor.installation.deletions import check_accounts, check_deleted_claims
@@ -76,25 +75,25 @@ class Diagnosis(NamedTuple):
     """The names of the pods that are being replaced, as in a rollout, and show no error."""
 
 
-def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = None) -> Diagnosis:
-    """Explain why the pods of the raftq Helm releases are not ready. `release` is the value of `--release`."""
-    restores = {each.name: restore for each in seen.releases if (restore := check_restore(each, place)) is not None}
+def diagnose(seen: ReleaseSnapshot) -> Diagnosis:
+    """Explain why the pods of the raftq Helm releases are not ready."""
+    restores = {each.name: restore for each in seen.releases if (restore := check_restore(each)) is not None}
     stopped = {name for name, found in restores.items() if found.state is Severity.ERROR}
     unready = [each for each in seen.releases if not each.is_ready and each.name not in stopped]
-    of_pods = tuple(found for each in unready for found in _check_release(each, place))
+    of_pods = tuple(found for each in unready for found in _check_release(each))
     findings = [*restores.values(), *(each.finding for each in of_pods)]
     is_running = bool(seen.releases) and not of_pods and not stopped
     findings[:0] = (found for each in seen.releases for found in _check_policies(each))
-    findings[:0] = _check_services(seen, place)
-    findings[:0] = check_accounts(seen.deleted_accounts, place)
+    findings[:0] = _check_services(seen)
+    findings[:0] = check_accounts(seen.deleted_accounts)
     findings += (found for each in seen.releases for found in _check_proxy(each))
     findings += (found for each in seen.releases for found in check_sidecar(each))
     findings += (found for each in seen.releases for found in check_separate_nodes(each))
     has_cause = any(each.state is Severity.ERROR for each in findings)
-    for record in _relevant_records(seen, release, has_cause=has_cause):
-        findings.append(check_record(record, place, is_running=is_running))
+    for record in _relevant_records(seen, has_cause=has_cause):
+        findings.append(check_record(record, is_running=is_running))
     if seen.denied:
-        found = f"your account is not allowed to {', '.join(seen.denied)} in the namespace {place.namespace}"
+        found = f"your account is not allowed to {', '.join(seen.denied)} in the namespace {selected().namespace}"
         severity = Severity.WARNING if seen.releases else Severity.ERROR
         findings.append(
             Finding(
@@ -106,7 +105,7 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
             )
         )
     if not findings and not seen.releases:
-        findings.append(_describe_absence(seen, place, release))
+        findings.append(_describe_absence(seen))
     is_installed = bool(seen.releases or seen.lost_agents)
     pods = [pod for each in seen.releases for pod in each.pods]
     is_down = is_installed and not any(pod.is_ready for pod in pods) and "list pods" not in seen.denied
@@ -118,20 +117,21 @@ def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = No
         if not any(claim.endswith(f"-{pod}") for claim in failed)
     )
     for each in seen.releases:
-        findings += (found for pod in each.pods for found in check_restarts(pod, each.read_at, place))
-        findings += check_deleted_claims(each.pods, seen.deleted_claims, place)
-        if stalled := check_rollout(each, replaced, place):
+        findings += (found for pod in each.pods for found in check_restarts(pod, each.read_at))
+        findings += check_deleted_claims(each.pods, seen.deleted_claims)
+        if stalled := check_rollout(each, replaced):
             findings.append(stalled)
     return Diagnosis(tuple(findings), any(map(runs_agent, pods)), of_pods, is_down, replaced)
 
 
-def _relevant_records(seen: ReleaseSnapshot, release: str | None, *, has_cause: bool) -> Iterator[HelmRecord]:
+def _relevant_records(seen: ReleaseSnapshot, *, has_cause: bool) -> Iterator[HelmRecord]:
     """Yield the failed or pending Helm revisions that `raftq doctor` should report.
 
     `has_cause` is true if another finding already explains why pods are not ready. In that case only pending revisions
     are yielded, because they would block the `helm upgrade` that fixes the cause. Otherwise only failed revisions are
     yielded. If no StatefulSet or pod was found, both kinds are yielded.
     """
+    release = selected().release
     installed = {each.helm_release for each in seen.releases}
     for record in seen.helm:
         is_ours = record.name in installed or (record.chart.metadata.name == CHART and release in (None, record.name))
@@ -139,15 +139,16 @@ def _relevant_records(seen: ReleaseSnapshot, release: str | None, *, has_cause: 
             yield record
 
 
-def _describe_absence(seen: ReleaseSnapshot, place: KubeContext, release: str | None) -> Finding:
+def _describe_absence(seen: ReleaseSnapshot) -> Finding:
+    release = selected().release
     found = (
         f"found no raftq StatefulSet or pod{f' for --release {release}' if release else ''} in the namespace "
-        f"{place.namespace}"
+        f"{selected().namespace}"
     )
     if seen.elsewhere:
         advice = with_commands(
             "raftq is installed in another namespace, so run the diagnosis there:",
-            [replace(place, namespace=each, release=release or "").raftq("doctor") for each in seen.elsewhere],
+            [selected().in_namespace(each).raftq("doctor") for each in seen.elsewhere],
         )
     else:
         choice = "correct --release or --namespace" if release else "choose another namespace with --namespace"
@@ -155,14 +156,14 @@ def _describe_absence(seen: ReleaseSnapshot, place: KubeContext, release: str | 
     return Finding(Severity.ERROR, "release", found, advice)
 
 
-def _check_services(seen: ReleaseSnapshot, place: KubeContext) -> Iterator[Finding]:
+def _check_services(seen: ReleaseSnapshot) -> Iterator[Finding]:
     """Report the Services that keep the agents from electing a leader, or that wait for an agent that is gone."""
     for lost in seen.lost_agents:
         # If no Service suffers, the removal may be intended. It then only explains why no installation was found.
         if lost.empty_services or all(each.name == lost.statefulset for each in seen.releases):
             yield describe_lost_agent(lost)
     for pod in (each.pods[0] for each in seen.releases if each.pods):
-        yield from check_discovery(seen.services, agent_variable(pod, "RAFTQ_SERVICE"), label_key_of(pod), place)
+        yield from check_discovery(seen.services, agent_variable(pod, "RAFTQ_SERVICE"), label_key_of(pod))
 
 
 def _check_policies(release: ReleaseObjects) -> Iterator[Finding]:
@@ -221,7 +222,7 @@ def _check_proxy(release: ReleaseObjects) -> Iterator[Finding]:
     yield Finding.warning("cpu", found, advice)
 
 
-def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodFinding]:
+def _check_release(release: ReleaseObjects) -> Iterator[PodFinding]:
     affected: dict[Issue, list[str]] = {}
     replaced = find_replaced_pods(release)
     for name, trouble in dict.fromkeys(_find_troubles(release)):  # a pod's containers can share a problem
@@ -232,11 +233,11 @@ def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodF
             others = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
             found = f"{', '.join(names[:_MAX_NAMES])}{others}: {trouble.found}"
             advice = advise_sidecar(trouble) if release.is_sidecar else trouble.advice
-            remedy = place.fill_in(advice.replace("POD", names[0]))
+            remedy = selected().fill_in(advice.replace("POD", names[0]))
             if trouble.replaces_claim:
-                remedy = _replace_claims(remedy, release, place, names)
+                remedy = _replace_claims(remedy, release, names)
             elif trouble.values and _has_top_level_values(release):
-                remedy = _cure(remedy, release, place, names, trouble.values)
+                remedy = _cure(remedy, release, names, trouble.values)
             finding = Finding(trouble.severity, trouble.check, found, remedy)
             yield PodFinding(finding, tuple(names), trouble.unready_container)
 
@@ -337,7 +338,7 @@ def _keep_size(release: ReleaseObjects) -> str:
     return f"replicaCount={len(release.wanted_pods)}"
 
 
-def _replace_claims(advice: str, release: ReleaseObjects, place: KubeContext, unbound: Sequence[str]) -> str:
+def _replace_claims(advice: str, release: ReleaseObjects, unbound: Sequence[str]) -> str:
     """Append to `advice` the steps that recreate the `unbound` PVCs from a corrected volume claim template.
 
     The PVCs are deleted last, so that the StatefulSet cannot recreate them from the old template. It recreates
@@ -348,10 +349,10 @@ def _replace_claims(advice: str, release: ReleaseObjects, place: KubeContext, un
     pending = (each for each in release.claims if each.status.phase == "Pending")
     empty = (each.metadata.name for each in pending if not each.spec.wants_existing_data)
     names = [name for name in empty if name.rpartition("-")[0] in templates]
-    delete_claims = place.kubectl(f"delete pvc --wait=false {' '.join(names)}")
+    delete_claims = selected().kubectl(f"delete pvc --wait=false {' '.join(names)}")
     steps = with_commands(f"{_UPGRADE_FIRST}. Then delete the unbound PVCs:", [delete_claims])
     if release.statefulset is not None:
-        orphan = place.kubectl(f"delete statefulset {release.statefulset.metadata.name} --cascade=orphan")
+        orphan = selected().kubectl(f"delete statefulset {release.statefulset.metadata.name} --cascade=orphan")
         steps = "\n".join([with_commands("Delete the StatefulSet, but not its pods:", [orphan]), steps])
     if _has_top_level_values(release):
         return with_values(advice, [_keep_size(release)], steps)
@@ -363,7 +364,7 @@ def _replace_claims(advice: str, release: ReleaseObjects, place: KubeContext, un
     )
 
 
-def _cure(advice: str, release: ReleaseObjects, place: KubeContext, names: Sequence[str], values: Sequence[str]) -> str:
+def _cure(advice: str, release: ReleaseObjects, names: Sequence[str], values: Sequence[str]) -> str:
     """Append to `advice` the steps that fix a stuck Helm release. They set `values`, and delete stuck pods and PVCs.
 
     Pods without a running agent are deleted explicitly. A rolling update would hang, because it waits for the first new
@@ -379,9 +380,9 @@ def _cure(advice: str, release: ReleaseObjects, place: KubeContext, names: Seque
         if not runs_agent(pod) and (not needs_claims or any(name.endswith(pod.metadata.name) for name in names))
     ]
     options = "--ignore-not-found" if needs_claims else "--ignore-not-found --wait=false"  # see `_replace_claims`
-    delete = [place.kubectl(f"delete {options} {' '.join([*pods, *claims])}")] if pods or claims else []
+    delete = [selected().kubectl(f"delete {options} {' '.join([*pods, *claims])}")] if pods or claims else []
     if needs_claims:
-        orphan = place.kubectl(f"delete statefulset {release.helm_release} --cascade=orphan")
+        orphan = selected().kubectl(f"delete statefulset {release.helm_release} --cascade=orphan")
         steps = with_commands("Run these commands:", [orphan, *delete])
         return with_values(advice, [*values, _keep_size(release)], f"{steps}\n{UPGRADE}")
     if delete:
@@ -389,7 +390,7 @@ def _cure(advice: str, release: ReleaseObjects, place: KubeContext, names: Seque
     return with_values(advice, values, f"{_UPGRADE_FIRST}.")
 
 
-def check_restore(release: ReleaseObjects, place: KubeContext) -> Finding | None:
+def check_restore(release: ReleaseObjects) -> Finding | None:
     """Report a `raftq salvage` or `raftq rebuild` that has not ended, or that has left the agents stopped.
 
     The finding is an error if the agents are stopped, which explains every missing pod, and otherwise a warning.
@@ -408,11 +409,14 @@ def check_restore(release: ReleaseObjects, place: KubeContext) -> Finding | None
     if note.phase is Phase.SALVAGED:
         advice = with_commands(
             "start a new cluster from one of the saved files, or start the agents on their unchanged volumes:",
-            [place.raftq("rebuild FILE"), place.kubectl(f"scale statefulset {name} --replicas={note.replicas}")],
+            [
+                selected().raftq("rebuild FILE"),
+                selected().kubectl(f"scale statefulset {name} --replicas={note.replicas}"),
+            ],
         )
         return Finding.error("restore", f"raftq salvage has finished, and has left the pods of {name} stopped", advice)
     found = f"a {' '.join(note.arguments[:1])} of {name} is still running, or was interrupted"
-    advice = with_commands("to finish an interrupted run, repeat it:", [place.raftq(shlex.join(note.arguments))])
+    advice = with_commands("to finish an interrupted run, repeat it:", [selected().raftq(shlex.join(note.arguments))])
     return Finding.error("restore", found, advice) if is_stopped else Finding.warning("restore", found, advice)
 
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 import msgspec
 
 from raftq_k8s.cli.common.findings import Finding, Severity
-from raftq_k8s.cli.common.suggestions import KubeContext
+from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.doctor.installation.issue import quote, with_values
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import ObjectMeta
@@ -74,7 +74,7 @@ def unfinished_secrets(secrets: Iterable[ObjectMeta]) -> list[str]:
     return [secret.name for secret in latest.values() if secret.labels.get("status") in _UNFINISHED]
 
 
-def check_record(record: HelmRecord, place: KubeContext, *, is_running: bool) -> Finding:
+def check_record(record: HelmRecord, *, is_running: bool) -> Finding:
     """Return the finding for a failed or pending Helm revision.
 
     `is_running` means that no problem was found with the agent pods. A failed revision is then only a warning.
@@ -93,7 +93,7 @@ def check_record(record: HelmRecord, place: KubeContext, *, is_running: bool) ->
             "stop the running helm command with Ctrl-C before you run another one; if none is running, undo the "
             f"unfinished operation{', and then install the chart again' if is_install else ''}. {risk}:"
         )
-        return Finding(Severity.WARNING, "helm", found, f"{advice}\n  {place.helm(undo)}")
+        return Finding(Severity.WARNING, "helm", found, f"{advice}\n  {selected().helm(undo)}")
     found = f"the Helm release {name} has failed: {quote(info.description)}"
     severity = Severity.WARNING if is_running else Severity.ERROR
     return Finding(severity, "helm", found, _advise(record))

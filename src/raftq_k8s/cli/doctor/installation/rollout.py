@@ -15,7 +15,7 @@ from typing import Final
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.installations import AGENT
-from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, KubeContext
+from raftq_k8s.cli.common.suggestions import ANY_CLUSTER, selected
 from raftq_k8s.cli.doctor.installation.issue import WAIT_FOR_POD, WAITS, Issue, quote, with_commands
 from raftq_k8s.cli.doctor.installation.placement import check_node
 from raftq_k8s.cli.doctor.installation.snapshot import ReleaseObjects, runs_agent
@@ -98,7 +98,7 @@ def describe_stuck_pods(names: Collection[str]) -> Issue:
     )
 
 
-def check_rollout(release: ReleaseObjects, replaced: Collection[str], place: KubeContext) -> Finding | None:
+def check_rollout(release: ReleaseObjects, replaced: Collection[str]) -> Finding | None:
     """Return why a rollout has stopped, unless `find_stuck_pods` explains it.
 
     `replaced` names the pods that are being replaced and show no error.
@@ -107,7 +107,7 @@ def check_rollout(release: ReleaseObjects, replaced: Collection[str], place: Kub
     is_moving = any(pod.metadata.name in replaced and pod.metadata.name not in outdated for pod in release.pods)
     if release.statefulset is None or not outdated or is_moving or release.missing_pods or find_stuck_pods(release):
         return None
-    cause = _describe_wait(release, outdated) or _describe_halt(release, release.statefulset, outdated, place)
+    cause = _describe_wait(release, outdated) or _describe_halt(release, release.statefulset, outdated)
     if cause is None:
         return None
     found = f"the rollout has not replaced {', '.join(outdated)}, because {cause.found}"
@@ -127,15 +127,13 @@ def _describe_wait(release: ReleaseObjects, outdated: Collection[str]) -> Issue 
     return Issue(_CHECK, found, advice)
 
 
-def _describe_halt(
-    release: ReleaseObjects, statefulset: StatefulSet, outdated: dict[str, Pod], place: KubeContext
-) -> Issue | None:
+def _describe_halt(release: ReleaseObjects, statefulset: StatefulSet, outdated: dict[str, Pod]) -> Issue | None:
     """Return why the rollout does not continue although all updated pods are ready."""
 
     def delete_next(preferred: str) -> str:
         name = min(preferred, *outdated, key=lambda each: outdated[each].is_ready)  # an unready pod serves nobody
         advice = "delete the outdated pods one at a time, and wait until each replacement is ready. The next one is:"
-        return with_commands(advice, [place.kubectl(f"delete pod {name}")])
+        return with_commands(advice, [selected().kubectl(f"delete pod {name}")])
 
     if any(
         pod.metadata.deletion_timestamp or check_node(pod) or not pod.container(AGENT).ready for pod in release.pods

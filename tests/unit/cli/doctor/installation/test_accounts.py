@@ -6,11 +6,10 @@ import time
 import pytest
 
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.doctor.installation.reading import ReleaseReader
 from raftq_k8s.util.timestamp import rfc3339
 from tests.support.cli.stored_objects import StoredObjects
-from tests.support.cli.stuck_objects import SHOP, metadata, ready_pod
+from tests.support.cli.stuck_objects import SHOP, diagnosis_of, metadata, ready_pod
 
 EXISTING = [{"metadata": metadata("new")}]
 
@@ -23,7 +22,7 @@ def pods_with(*accounts):
 
 
 def findings(**objects):
-    return diagnose(asyncio.run(ReleaseReader(StoredObjects(**objects), None).read()), SHOP).findings
+    return diagnosis_of(asyncio.run(ReleaseReader(StoredObjects(**objects), None).read())).findings
 
 
 def test_deleted_account_is_one_error_that_names_its_pods():

@@ -5,10 +5,9 @@ import asyncio
 import pytest
 
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.doctor.installation.reading import ReleaseReader
 from tests.support.cli.stored_objects import StoredObjects
-from tests.support.cli.stuck_objects import SHOP, claim, ready_pod, statefulset
+from tests.support.cli.stuck_objects import claim, diagnosis_of, ready_pod, statefulset
 
 DELETED = {"deletionTimestamp": "2026-01-05T09:00:00Z"}
 
@@ -22,7 +21,7 @@ def findings(deleted, terminating=()):
         each["metadata"] |= DELETED
     api = StoredObjects(statefulsets=[statefulset(3)], pods=pods, persistentvolumeclaims=claims)
     seen = asyncio.run(ReleaseReader(api, None).read())
-    return [each for each in diagnose(seen, SHOP).findings if each.check == "volume"]
+    return [each for each in diagnosis_of(seen).findings if each.check == "volume"]
 
 
 def test_deleted_pvcs_of_running_members_are_one_warning_that_advises_a_snapshot():

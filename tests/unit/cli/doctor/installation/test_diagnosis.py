@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from raftq_k8s.cli.common.suggestions import KubeContext
-from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.doctor.installation.helm_record import HelmRecord, decode_record
 from raftq_k8s.cli.doctor.installation.snapshot import ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube import go_json
@@ -17,10 +16,10 @@ from raftq_k8s.storage.permissions import denial
 from tests.support.cli.stuck_objects import (
     IMAGE,
     RUNNING,
-    SHOP,
     advised_steps,
     advised_values,
     container,
+    diagnosis_of,
     event,
     findings,
     helm_record,
@@ -74,7 +73,7 @@ def sidecar_findings(pods, **others):
     owner = statefulset()
     owner["metadata"]["labels"] = {"raftq.io/sidecar": "raftq"}
     release = replace(seen(pods, **others).releases[0], statefulset=go_json.convert(owner, StatefulSet))
-    return diagnose(ReleaseSnapshot(releases=(release,)), SHOP).findings
+    return diagnosis_of(ReleaseSnapshot(releases=(release,))).findings
 
 
 def test_helm_release_of_a_users_statefulset_is_not_upgraded_with_the_raftq_chart():
@@ -128,29 +127,29 @@ def test_pod_that_ends_takes_its_time(snapshot):
 
 
 def test_absent_release_leads_to_another_namespace_or_to_the_installation():
-    [found] = diagnose(ReleaseSnapshot(elsewhere=("raftq",)), SHOP).findings
+    [found] = diagnosis_of(ReleaseSnapshot(elsewhere=("raftq",))).findings
     assert (found.check, "shop" in found.found) == ("release", True)
     assert "raftq --namespace raftq doctor" in found.advice
-    [found] = diagnose(ReleaseSnapshot(), SHOP, "mail").findings
+    [found] = diagnosis_of(ReleaseSnapshot(), KubeContext("shop", release="mail")).findings
     assert found.check == "release"
     assert re.search("mail.*shop", found.found)
     assert "docs/install.md" in found.advice
 
 
 def test_missing_rights_are_named_and_the_rest_is_told():
-    found = diagnose(ReleaseSnapshot(denied=("list pods", "list events")), SHOP).findings[0]
+    found = diagnosis_of(ReleaseSnapshot(denied=("list pods", "list events"))).findings[0]
     assert found.check == "rights"
     assert re.search("list pods, list events.*shop", found.found)
     release = ReleaseObjects(name="raftq")
     states = [
         each.state.value
-        for each in diagnose(ReleaseSnapshot(releases=(release,), denied=("list events",)), SHOP).findings
+        for each in diagnosis_of(ReleaseSnapshot(releases=(release,), denied=("list events",))).findings
     ]
     assert states == ["warning"]
 
 
 def test_failed_releases_of_other_charts_are_not_ours():
-    assert diagnose(ReleaseSnapshot(helm=(HelmRecord("web"),)), SHOP).findings[0].check == "release"
+    assert diagnosis_of(ReleaseSnapshot(helm=(HelmRecord("web"),))).findings[0].check == "release"
 
 
 def test_helm_is_mentioned_if_it_tells_the_cause_or_is_in_the_way_of_the_cure():
@@ -158,7 +157,7 @@ def test_helm_is_mentioned_if_it_tells_the_cause_or_is_in_the_way_of_the_cure():
 
     def checks(status, state):
         record = decode_record(helm_record(status))
-        return [each.check for each in diagnose(seen([pod(0, state)], helm=(record,)), SHOP).findings]
+        return [each.check for each in diagnosis_of(seen([pod(0, state)], helm=(record,))).findings]
 
     assert checks("failed", stuck) == ["image"]
     assert checks("pending-install", stuck) == ["image", "helm"]
@@ -169,7 +168,7 @@ def test_helm_is_mentioned_if_it_tells_the_cause_or_is_in_the_way_of_the_cure():
 
 def test_failure_of_helm_is_a_warning_while_all_pods_are_ready():
     failed = decode_record(helm_record("failed"))
-    assert [each.state.value for each in diagnose(seen([ready_pod(0)], helm=(failed,)), SHOP).findings] == ["warning"]
+    assert [each.state.value for each in diagnosis_of(seen([ready_pod(0)], helm=(failed,))).findings] == ["warning"]
 
 
 def test_commands_use_the_chosen_kubeconfig():
@@ -183,7 +182,7 @@ def test_kubectl_command_has_a_placeholder_for_an_unknown_namespace():
 
 
 def test_diagnosis_in_another_namespace_keeps_the_chosen_release():
-    [found] = diagnose(ReleaseSnapshot(elsewhere=("raftq",)), SHOP, "mail").findings
+    [found] = diagnosis_of(ReleaseSnapshot(elsewhere=("raftq",)), KubeContext("shop", release="mail")).findings
     assert found.advice.endswith("raftq --namespace raftq --release mail doctor")
 
 

@@ -1,8 +1,14 @@
 import pytest
 
+from raftq_k8s.cli.common.suggestions import select
 from raftq_k8s.cli.doctor.installation.helm_record import check_record, decode_record, unfinished_secrets
 from raftq_k8s.kube.objects import ObjectMeta
 from tests.support.cli.stuck_objects import SHOP, advised_steps, advised_values, encode_record, helm_record
+
+
+@pytest.fixture(autouse=True)
+def in_shop():
+    select(SHOP)
 
 
 def secret(name, revision, status):
@@ -11,7 +17,7 @@ def secret(name, revision, status):
 
 
 def check(status, description=""):
-    return check_record(decode_record(helm_record(status, description)), SHOP, is_running=False)
+    return check_record(decode_record(helm_record(status, description)), is_running=False)
 
 
 def test_reason_of_the_failure_is_told():
@@ -68,5 +74,5 @@ def test_record_of_another_kind_is_an_error(data, error):
 def test_parent_chart_gets_no_lines_with_the_values_of_the_subchart():
     info = {"status": "failed", "description": 'roles.rbac.authorization.k8s.io "web-raftq-leader-direct" is forbidden'}
     record = decode_record(encode_record({"name": "web", "info": info, "chart": {"metadata": {"name": "web"}}}))
-    advice = check_record(record, SHOP, is_running=False).advice
+    advice = check_record(record, is_running=False).advice
     assert ("directRoute.enabled" in advice, advised_values(advice)) == (True, None)

@@ -6,12 +6,12 @@ import msgspec
 import pytest
 
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
+from raftq_k8s.cli.common.suggestions import KubeContext
 from raftq_k8s.cli.doctor.installation.reading import ReleaseReader
 from raftq_k8s.kube.errors import KubeNotFound
 from tests.support.cli.cluster_views import endpoint_slice
 from tests.support.cli.listed_routes import ListedRoutes, service
-from tests.support.cli.stuck_objects import SHOP, metadata, ready_pod
+from tests.support.cli.stuck_objects import diagnosis_of, metadata, ready_pod
 
 APP, SIDECAR, LEADER = {"app": "store"}, {"raftq.io/sidecar": "store"}, {"role": "leader"}
 REVISION = {"metadata": metadata("store-5eed", labels=APP | SIDECAR)}
@@ -37,7 +37,7 @@ class Namespace(ListedRoutes):
 def findings(*selectors, labels=APP, release=None, **lists):
     """Diagnose a namespace that has a Service `clients` for each of `selectors`."""
     api = Namespace(labels, services=[service("clients", each) for each in selectors], **lists)
-    return diagnose(asyncio.run(ReleaseReader(api, release).read()), SHOP, release).findings
+    return diagnosis_of(asyncio.run(ReleaseReader(api, release).read()), KubeContext("shop", release=release)).findings
 
 
 @pytest.mark.parametrize("pods", [[], CHART_PODS], ids=["no agent left", "beside another installation"])

@@ -6,10 +6,18 @@ from copy import replace
 import pytest
 
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.doctor.installation.network import Network, find_missing_rules
 from raftq_k8s.util import log_markers
-from tests.support.cli.stuck_objects import LABELS, RUNNING, SHOP, advised_values, container, pod, ready_pod, seen
+from tests.support.cli.stuck_objects import (
+    LABELS,
+    RUNNING,
+    advised_values,
+    container,
+    diagnosis_of,
+    pod,
+    ready_pod,
+    seen,
+)
 
 WAITING = [pod(number, container(RUNNING)) for number in range(3)]
 API_SERVER = {"endpoints": [{"addresses": ["192.0.2.1"]}, {"addresses": ["192.0.2.2"]}], "ports": [{"port": 6443}]}
@@ -40,7 +48,7 @@ def missing(*policies, pods=WAITING, api_server=API_SERVER):
 
 def diagnosed(network, pods=WAITING, **others):
     snapshot = seen(pods, **others)
-    return diagnose(replace(snapshot, releases=(replace(snapshot.releases[0], network=network),)), SHOP).findings
+    return diagnosis_of(replace(snapshot, releases=(replace(snapshot.releases[0], network=network),))).findings
 
 
 @pytest.mark.parametrize(

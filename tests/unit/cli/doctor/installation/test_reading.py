@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from raftq_k8s.cli.common.suggestions import ANY_CLUSTER
 from raftq_k8s.cli.doctor.installation.diagnosis import _find_troubles, diagnose
 from raftq_k8s.cli.doctor.installation.reading import ReleaseReader
 from tests.support.cli.listed_neighbors import policy
@@ -34,7 +33,7 @@ def read(api, release=None):
 def test_healthy_release_costs_nine_requests_and_needs_only_the_pods():
     api = StoredObjects(pods=[ready_pod(0)])
     seen = read(api)
-    has_agents = diagnose(seen, ANY_CLUSTER).has_agents
+    has_agents = diagnose(seen).has_agents
     assert (seen.releases[0].is_ready, has_agents, seen.denied, len(api.asked)) == (True, True, (), 9)
 
 

@@ -6,11 +6,10 @@ import msgspec
 import pytest
 
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.rebuild.note import ANNOTATION, TEMPORARY_LABEL, Note, Phase
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
-from tests.support.cli.stuck_objects import RUNNING, SHOP, container, only, pod, ready_pod, seen, waiting
+from tests.support.cli.stuck_objects import RUNNING, container, diagnosis_of, only, pod, ready_pod, seen, waiting
 
 READY = [ready_pod(number) for number in range(3)]
 TEMPORARY = [pod(number, container(RUNNING, "volume"), labels={TEMPORARY_LABEL: "raftq"}) for number in range(3)]
@@ -26,7 +25,7 @@ def findings(phase, replicas, pods=(), unlisted=(), generation=0):
     metadata = replace(release.statefulset.metadata, generation=generation)
     release = replace(release, statefulset=replace(release.statefulset, metadata=metadata))
     release = replace(release, unlisted_pods=tuple(go_json.convert(each, Pod) for each in unlisted))
-    return diagnose(replace(snapshot, releases=(release,)), SHOP).findings
+    return diagnosis_of(replace(snapshot, releases=(release,))).findings
 
 
 @pytest.mark.parametrize("phase", [Phase.STOPPED, Phase.ARCHIVING, Phase.STARTED])

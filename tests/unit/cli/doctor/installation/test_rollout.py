@@ -10,7 +10,6 @@ import pytest
 
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor import command
-from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.doctor.installation.rollout import PATIENCE_S
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import StatefulSet
@@ -20,11 +19,11 @@ from tests.support.cli.stuck_objects import (
     CREATED_AT,
     LABELS,
     RUNNING,
-    SHOP,
     advised_steps,
     claim,
     condition,
     container,
+    diagnosis_of,
     event,
     pod,
     ready_pod,
@@ -62,7 +61,7 @@ def after(age_s, *last, **others):
     """Diagnose two ready pods and the pod `last`, `age_s` seconds after the pods were created."""
     snapshot = seen([ready_pod(0), ready_pod(1), *last], replicas=3, **others)
     release = replace(snapshot.releases[0], read_at=CREATED_AT + age_s)
-    return diagnose(replace(snapshot, releases=(release,)), SHOP)
+    return diagnosis_of(replace(snapshot, releases=(release,)))
 
 
 def states(diagnosis):
@@ -195,7 +194,7 @@ def rollout(outdated, updated=(), events=(), age_s=1000, **spec):
     owner["spec"] |= spec
     snapshot = seen([*outdated, *updated], events=events)
     release = replace(snapshot.releases[0], statefulset=go_json.convert(owner, StatefulSet), read_at=CREATED_AT + age_s)
-    return diagnose(replace(snapshot, releases=(release,)), SHOP).findings
+    return diagnosis_of(replace(snapshot, releases=(release,))).findings
 
 
 def deletions(findings):

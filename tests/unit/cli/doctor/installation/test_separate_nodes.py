@@ -3,11 +3,10 @@
 import pytest
 
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.doctor.installation.snapshot import ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod, StatefulSet
-from tests.support.cli.stuck_objects import SHOP, ready_pod, statefulset
+from tests.support.cli.stuck_objects import diagnosis_of, ready_pod, statefulset
 
 NAME, INSTANCE = "app.kubernetes.io/name", "app.kubernetes.io/instance"
 OWN = {NAME: "raftq", INSTANCE: "shop-raftq"}
@@ -24,7 +23,7 @@ def findings(*selectors):
     for pod in pods:
         pod.metadata.labels.update(OWN)
     release = ReleaseObjects(name="raftq", statefulset=go_json.convert(manifest, StatefulSet), pods=pods)
-    return diagnose(ReleaseSnapshot(releases=(release,)), SHOP).findings
+    return diagnosis_of(ReleaseSnapshot(releases=(release,))).findings
 
 
 def expressions(instance):

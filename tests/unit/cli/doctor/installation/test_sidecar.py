@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.doctor.installation.diagnosis import diagnose
 from raftq_k8s.cli.doctor.installation.placement import check_creation
 from raftq_k8s.cli.doctor.installation.reading import ReleaseReader
 from raftq_k8s.cli.sidecar import guard
@@ -13,7 +12,7 @@ from raftq_k8s.kube import go_json
 from raftq_k8s.kube.errors import KubeForbidden
 from raftq_k8s.kube.objects import Event, StatefulSetSpec
 from tests.support.cli.listed_routes import ListedRoutes
-from tests.support.cli.stuck_objects import SHOP, event, ready_pod, seen, statefulset
+from tests.support.cli.stuck_objects import diagnosis_of, event, ready_pod, seen, statefulset
 from tests.support.cli.volume_world import sidecar_statefulset
 
 SIDECAR = {"raftq.io/sidecar": "raftq"}
@@ -28,7 +27,7 @@ def findings(annotations, budgets=(BUDGET,), variable="RAFTQ_AUTH_SECRET_NAME"):
         each["metadata"]["labels"] = each["metadata"]["labels"] | SIDECAR
         each["spec"] = {"containers": [{"name": "agent", "env": [{"name": variable, "value": "a"}]}]}
     api = ListedRoutes(statefulsets=[owner], pods=pods, poddisruptionbudgets=budgets)
-    return diagnose(asyncio.run(ReleaseReader(api, None).read()), SHOP).findings
+    return diagnosis_of(asyncio.run(ReleaseReader(api, None).read())).findings
 
 
 def test_helm_release_without_the_guard_gets_a_warning():
@@ -65,7 +64,7 @@ def test_rejected_pod_leads_to_an_option_of_the_filter(refusal, option):
     message = f'create Pod raftq-0 in StatefulSet raftq failed error: pods "raftq-0" is forbidden: {refusal}'
     snapshot = seen(events=[event("raftq", "FailedCreate", message)], replicas=1)
     snapshot.releases[0].statefulset.metadata.labels.update(SIDECAR)
-    [finding] = diagnose(snapshot, SHOP).findings
+    [finding] = diagnosis_of(snapshot).findings
     assert option in finding.advice
     assert "Helm value" not in finding.advice
 
