@@ -5,7 +5,7 @@ from itertools import chain
 
 import pytest
 
-from raftq_k8s.state import listings
+from raftq_k8s.state import cow_map, listings
 from raftq_k8s.state.cow_map import MAX_PACKED_BYTES, CowMap, FrozenMap
 from raftq_k8s.state.listings import Listing
 from tests.support.random_calls import listed, random_name
@@ -36,7 +36,7 @@ def numbered(count):
 @pytest.mark.parametrize("seed", range(12))
 def test_random_listings_match_a_sorted_dict(monkeypatch, seed):
     monkeypatch.setattr(listings, "_MAX_PAGE_KEYS", 50)
-    monkeypatch.setattr(listings, "_RUN_SEGMENTS", 7)
+    monkeypatch.setattr(cow_map, "_RUN_SEGMENTS", 7)
     rng = random.Random(seed)
     keys, model = random_document(rng, [0, 30, 3000][seed % 3])
     for _ in range(100):
