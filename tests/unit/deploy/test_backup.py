@@ -208,7 +208,7 @@ def test_backups_can_be_enabled_with_reused_values_that_lack_their_defaults(
     deployment: Deployment, tmp_path: Path, chart_with_notes: Path, missing: list[str]
 ) -> None:
     copy = copy_with_reused_values(tmp_path / "chart", missing)
-    reused = deployment.template(chart=copy, backup=ON_VOLUME, tls={"enabled": True})
+    reused = deployment.template(chart=copy, backup=ON_VOLUME)
     assert reused == deployment.template(chart=chart_with_notes, backup=ON_VOLUME)
 
 

@@ -1,13 +1,12 @@
 """The chart refuses an upgrade that would split the members, lock out their clients, or expose the API token."""
 
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support.deploy.fake_cluster import fake_cluster
 from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Refused
-from tests.support.deploy.reused_values import copy_with_reused_values, release_chart
+from tests.support.deploy.reused_values import release_chart
 from tests.support.prerequisites import HISTORY
 
 pytestmark = [pytest.mark.slow, HISTORY.mark]
@@ -61,29 +60,27 @@ def refusal(deployment: Deployment, objects: list[Object], **values: Any) -> str
 
 
 @pytest.mark.parametrize("helm", ["helm", "helm3"], indirect=True)
-def test_reused_values_need_tls_or_consent_to_give_the_job_its_token(deployment: Deployment, tmp_path: Path) -> None:
-    before, reused = released(deployment, **BACKUP), BACKUP | {"chart": copy_with_reused_values(tmp_path / "chart")}
-    message = refusal(deployment, before, **reused)
+def test_agents_without_tls_need_tls_or_consent_to_give_the_job_their_token(deployment: Deployment) -> None:
+    before = released(deployment, **NO_TLS)
+    message = refusal(deployment, before, **BACKUP, **NO_TLS)
     assert "`enabled: true` under `tls`" in message
     assert "`--http-tls-cert=`" in message
-    assert refusal(deployment, before, **reused, tls={"enabled": True}) == ""
-    assert refusal(deployment, before, **reused, **PLAIN_TEXT) == ""
+    assert refusal(deployment, before, **BACKUP, tls={"enabled": True}) == ""
+    assert refusal(deployment, before, **BACKUP, **NO_TLS, **PLAIN_TEXT) == ""
     assert refusal(deployment, before, **BACKUP) == ""
 
 
 def test_own_secrets_need_a_certificate_or_consent_to_give_the_job_its_token(deployment: Deployment) -> None:
     values = BACKUP | OWN_SECRETS
-    before = released(deployment, **values)
+    before = released(deployment, **OWN_SECRETS)
     assert "tls.secretName" in refusal(deployment, before, **values)
     assert refusal(deployment, before, **values, **OWN_CERTIFICATE) == ""
     assert refusal(deployment, before, **values, **PLAIN_TEXT) == ""
 
 
-@pytest.mark.parametrize(
-    "values", [{}, BACKUP | {"auth": {"enabled": False}}, BACKUP | {"auth": {"reads": True}}], ids=str
-)
+@pytest.mark.parametrize("values", [{}, BACKUP, BACKUP | {"auth": {"enabled": False}}], ids=str)
 def test_upgrade_without_tls_passes_if_it_exposes_no_new_token(deployment: Deployment, values: Object) -> None:
-    assert refusal(deployment, released(deployment, **values), **values, **NO_TLS) == ""
+    assert refusal(deployment, released(deployment, **values, **NO_TLS), **values, **NO_TLS) == ""
 
 
 @pytest.mark.parametrize("backup", [BACKUP, UPLOAD], ids=["volume", "upload"])

@@ -150,24 +150,16 @@ def test_node_proxies_that_are_added_to_isolated_members_admit_no_client(deploym
 
 @HISTORY.mark
 @BOTH_HELMS
-@pytest.mark.parametrize("others", [(), (DENY,)], ids=["open", "members only"])
+@pytest.mark.parametrize("chosen", [OPEN, {}], ids=["open", "members only"])
 def test_upgrades_and_rollbacks_keep_the_policies_of_the_release(
-    deployment: Deployment, tmp_path: Path, others: tuple[Object, ...]
+    deployment: Deployment, tmp_path: Path, chosen: Object
 ) -> None:
-    chart = beside(deployment, *others, chart=release_chart(), **NODE_PROXIES)
+    chart = beside(deployment, DENY, chart=release_chart(), networkPolicy=chosen, **NODE_PROXIES)
     released = policies_of(chart)
     assert released.keys() == {"raftq", "raftq-node-proxy"}
     for step in (CHART, release_chart(), copy_with_reused_values(tmp_path / "reusing"), CHART):
         chart = beside(deployment, *running(chart), DENY, chart=step, **NODE_PROXIES)
         assert policies_of(chart) == released
-
-
-@HISTORY.mark
-def test_value_keeps_the_released_policy_without_access_to_the_cluster(deployment: Deployment) -> None:
-    """Argo CD prunes what is no longer rendered, so its users set the value before they sync."""
-    released = policies_of(deployment.template(chart=release_chart()))
-    for chart in (release_chart(), CHART):
-        assert policies_of(deployment.template(chart=chart, networkPolicy=OPEN)) == released != {}
 
 
 def test_policy_that_is_added_to_running_pods_neither_admits_nor_excludes_a_client(deployment: Deployment) -> None:

@@ -4,12 +4,10 @@
 {{- range $key, $default := include "raftq.nodeProxyMaps" . | fromYaml -}}
 {{- if kindIs "invalid" (index $.Values.nodeProxy $key) }}{{ $_ := set $.Values.nodeProxy $key $default }}{{ end -}}
 {{- end -}}
-{{- $_ := set .Values.auth "isDefault" (kindIs "invalid" .Values.auth.enabled) -}}
-{{- if .Values.auth.isDefault }}{{ $_ := set .Values.auth "enabled" true }}{{ end -}}
+{{- if kindIs "invalid" .Values.auth.enabled }}{{ $_ := set .Values.auth "enabled" true }}{{ end -}}
 {{- include "raftq.earlierPeersSecret" . -}}
 {{- $policy := .Values.networkPolicy -}}
 {{- $_ := set $policy "isRequested" (empty $policy.enabled | not) -}}
-{{- $_ := set $policy "isDeclined" (eq "false" (toString $policy.enabled)) -}}
 {{- if kindIs "invalid" $policy.enabled }}{{ $_ := set $policy "enabled" true }}{{ end -}}
 {{- end -}}
 
