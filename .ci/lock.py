@@ -1,4 +1,4 @@
-"""Writes constraints.txt, which pins the version and hashes of every dependency for Python 3.11 to 3.15.
+"""Writes constraints.txt, which pins the version and hashes of every dependency for the Python in .python-version.
 
 `make lock` runs this script. The file has four sections, so that the image and `make demo` can install only the first
 two:
@@ -14,6 +14,8 @@ only the Dockerfile installs it.
 
 The files are written only if the packages have wheels for every supported platform, because users need not have a
 compiler. With `--check`, the script checks constraints.txt for wheels and changes nothing.
+
+Afterwards, raise the lower bounds in pyproject.toml to the new pins. A test compares them.
 """
 
 import argparse
@@ -27,10 +29,8 @@ ROOT = Path(__file__).parents[1]
 TARGET = ROOT / "constraints.txt"
 BUILD = ["hatchling", "editables", "patchelf", "setuptools", "wheel"]
 COMPILER = ["ziglang; platform_machine == 'x86_64' or platform_machine == 'aarch64'"]
-UNCAPPED = ["cryptography>=49; sys_platform != 'darwin' or platform_machine != 'x86_64'"]
-"""uv prefers one version for all platforms, so the limit for Intel Macs would otherwise hold back the image too."""
-COMPILE = [str(Path(sys.prefix, "bin", "uv")), "pip", "compile", "--quiet"]
-PYTHONS = ("3.15",)
+PYTHON = (ROOT / ".python-version").read_text().strip()
+COMPILE = [str(Path(sys.prefix, "bin", "uv")), "pip", "compile", "--quiet", "--python-version", PYTHON]
 ALL_SECTIONS = ("runtime", "build", "development", "kubectl")
 PLATFORMS = {
     "x86_64-manylinux_2_28": ALL_SECTIONS,
@@ -49,9 +49,9 @@ HEADER = """\
 
 
 def resolve(*arguments: str, requirements: list[str] | None = None) -> dict[str, list[str]]:
-    """Return the pinned entries of each package by name. A package can have a different entry per Python version."""
+    """Return the pinned entries of each package by name. A package can have a different entry per platform."""
     source = "\n".join(requirements or [])
-    command = [*COMPILE, "--universal", "--python-version", PYTHONS[0]]
+    command = [*COMPILE, "--universal"]
     options = ["--generate-hashes", "--no-header", "--no-annotate", "--upgrade", *arguments]
     done = subprocess.run([*command, *options], cwd=ROOT, input=source, stdout=subprocess.PIPE, text=True, check=True)
     packages: dict[str, list[str]] = {}
@@ -61,20 +61,19 @@ def resolve(*arguments: str, requirements: list[str] | None = None) -> dict[str,
 
 
 def missing_wheels(constraints: str) -> Iterator[str]:
-    """Yield uv's error for each platform and Python version on which the pins cannot be installed from wheels."""
+    """Yield uv's error for each platform on which the pins cannot be installed from wheels."""
     sections = dict(re.findall(r"^# (\w+)\n((?:[^#\n].*\n)+)", constraints, re.MULTILINE))
     wheels_only = ["--only-binary=:all:", *(f"--no-binary={name}" for name in PURE_PYTHON_SOURCES)]
     for platform, titles in PLATFORMS.items():
         pins = "".join(sections[title] for title in titles)
-        for python in PYTHONS:
-            options = ["--no-deps", *wheels_only, "--python-platform", platform, "--python-version", python]
-            done = subprocess.run([*COMPILE, "-", *options], input=pins, capture_output=True, text=True, check=False)
-            if done.returncode:
-                yield f"{platform}, Python {python}: {done.stderr.strip()}"
+        options = ["--no-deps", *wheels_only, "--python-platform", platform]
+        done = subprocess.run([*COMPILE, "-", *options], input=pins, capture_output=True, text=True, check=False)
+        if done.returncode:
+            yield f"{platform}: {done.stderr.strip()}"
 
 
 def newest_constraints() -> str:
-    everything = resolve("pyproject.toml", "-", "--extra", "dev", requirements=BUILD + UNCAPPED)
+    everything = resolve("pyproject.toml", "-", "--extra", "dev", requirements=BUILD)
     runtime = resolve("pyproject.toml").keys()
     build = resolve("-", requirements=BUILD).keys() - runtime
     kubectl = resolve("pyproject.toml", "--extra", "kubectl").keys() - runtime - build
