@@ -28,13 +28,13 @@ jobs:
       KUBECONFIG: ${{ github.workspace }}/build/kubeconfig
       TARGET: ${{ inputs.target || 'e2e' }}
     steps:
-      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
           fetch-depth: 0 # the upgrade tests build the image of the latest release
-      - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
+      - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
         with:
-          python-version: "3.15"
+          python-version-file: .python-version
       - run: .ci/prepare-ubuntu
       - run: .ci/kind-up
       - run: make tools "$TARGET" PYTHON=python
