@@ -25,6 +25,4 @@ def packed(files: Mapping[str, bytes], time: int, programs: frozenset[str] = fro
 def unpack(archive: bytes, folder: Path) -> None:
     """Extract one of this project's own tar archives, compressed or not, into `folder`."""
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-        # The argument `filter` of `extractall` needs Python 3.11.4, but Debian 12 has 3.11.2.
-        files.extraction_filter = getattr(tarfile, "data_filter", None)
         files.extractall(folder)

@@ -36,7 +36,7 @@ def published_image(source: Source, registry: Registry, platforms: Sequence[str]
     if source.address:  # GitHub shows the image on the page of this repository
         labels["org.opencontainers.image.source"] = source.address
     build = ["--platform", ",".join(chosen), "--build-arg", f"COMMIT={source.commit}"]
-    build += [word for label in labels.items() for word in ("--label", "=".join(label))]
+    build += [*("--label", "=".join(label)) for label in labels.items()]
     build += [*shlex.split(options), str(source.folder)]
     reference = f"{registry.image}:{source.version}"
     with TemporaryDirectory() as folder:

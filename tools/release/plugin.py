@@ -59,7 +59,7 @@ def plugin_manifest(source: Source, archive: bytes) -> str:
                     "moves them to other pods, and diagnoses problems.\n"
                 ),
                 "caveats": (
-                    "This plugin needs Python 3.11 or later with the venv module. On first use, it installs its\n"
+                    "This plugin needs Python 3.15 or later with the venv module. On first use, it installs its\n"
                     "dependencies into the plugin's folder, from the package index that pip is configured to use.\n"
                 ),
                 "platforms": [platform],

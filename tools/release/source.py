@@ -78,7 +78,7 @@ def exported(repository: Path, address: str) -> Iterator[Source]:
         raise Refused(f"a release is built from a commit, so commit or remove these changes first: {names}")
     with TemporaryDirectory(prefix="raftq-release-") as temporary:
         folder = Path(temporary)
-        settings = [word for setting in _UNCONVERTED for word in ("-c", setting)]
+        settings = [*("-c", setting) for setting in _UNCONVERTED]
         unpack(_git(repository, *settings, "archive", "HEAD"), folder)
         version = runpy.run_path(str(folder / "src" / "raftq_k8s" / "release.py"))["VERSION"]
         chart = yaml.safe_load((folder / CHART / "Chart.yaml").read_text())

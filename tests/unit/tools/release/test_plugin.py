@@ -55,12 +55,12 @@ def add_python(plugin: Path, name: str, *, too_old: bool = False) -> None:
 
 def test_first_call_installs_and_later_ones_only_run(plugin: Path, snapshot: Callable[..., None]) -> None:
     add_python(plugin, "python3", too_old=True)
-    add_python(plugin, "python3.12")
+    add_python(plugin, "python3.15")
     first, second = run(plugin, "status", "a b"), run(plugin, "status")
     assert (first.stdout, second.stdout) == ("runs status a b\n", "runs status\n")
     snapshot(first.stderr, {str(plugin): "PLUGIN"})
     assert second.stderr == ""
-    assert (plugin / "log").read_text() == f"python3.12 {plugin / 'store'}\n"
+    assert (plugin / "log").read_text() == f"python3.15 {plugin / 'store'}\n"
 
 
 def test_environment_without_its_python_is_made_again(plugin: Path) -> None:
@@ -79,7 +79,7 @@ def test_missing_python_is_named_and_nothing_is_left(plugin: Path, pythons: list
     done = run(plugin, "status")
     assert (done.returncode, done.stdout) == (3, "")
     [line] = done.stderr.splitlines()
-    assert "3.11" in line
+    assert "3.15" in line
     assert sorted((plugin / "store").iterdir()) == before
 
 

@@ -1,4 +1,3 @@
-import tarfile
 from collections.abc import Callable
 from pathlib import Path
 
@@ -104,12 +103,3 @@ def test_tag_of_another_version_is_refused(small_checkout: Path) -> None:
 def test_folder_without_repository_is_refused(tmp_path: Path) -> None:
     with pytest.raises(Refused, match="not a git repository"), exported(tmp_path, ""):
         pass
-
-
-@GIT.mark
-def test_commit_is_exported_by_the_python_of_debian_12(small_checkout: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Debian 12 has Python 3.11.2, whose `extractall` has no argument `filter`."""
-    extract = tarfile.TarFile.extractall
-    monkeypatch.setattr(tarfile.TarFile, "extractall", lambda archive, path: extract(archive, path))
-    with exported(small_checkout, "") as source:
-        assert "version:" in source.read("deploy", "helm", "raftq", "Chart.yaml")
