@@ -72,11 +72,10 @@ class Installation:
         return b64decode(self.kube.secrets["raftq-auth"]["data"][key]).decode()
 
     async def get(self, agent, path, *, tls):
-        """Return a response's text. With `tls`, verify the agent by the strict rules of Python 3.13."""
+        """Return a response's text. With `tls`, verify the agent by Python's strict default rules."""
         options = {"headers": {"Authorization": f"Bearer {self.secret('token')}"}}
         if tls:
             context = ssl.create_default_context(cadata=self.secret("ca.crt"))
-            context.verify_flags |= ssl.VERIFY_X509_STRICT
             options |= {"ssl": context, "server_hostname": "raftq.shop.svc"}
         url = f"{'https' if tls else 'http'}://127.0.0.1:{agent.http_port}{path}"
         async with aiohttp.ClientSession(raise_for_status=True) as http, http.get(url, **options) as response:

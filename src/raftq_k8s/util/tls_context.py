@@ -1,12 +1,12 @@
-"""Creates every TLS context, so that all parts of raftq accept the same certificates on every version of Python.
+"""Creates every TLS context, so that all parts of raftq accept the same certificates.
 
 The rules follow those of Go, and therefore of kubectl and Prometheus, where Python's defaults differ from them:
 
 - Every trusted certificate is a trust anchor, even an intermediate CA. cert-manager writes the highest certificate of
   the issuer's chain to `ca.crt`, and with Vault or a company's CA, that is often not the root.
 - The extensions that RFC 5280 prescribes may be missing, as they are in a CA from `openssl req -x509` and in the
-  certificates of EKS and MicroK8s. Extensions that are present are enforced. From Python 3.13,
-  `ssl.create_default_context` rejects such certificates (`VERIFY_X509_STRICT`).
+  certificates of EKS and MicroK8s. Extensions that are present are enforced. `ssl.create_default_context` rejects
+  such certificates (`VERIFY_X509_STRICT`).
 
 Unlike Go, the contexts accept the common name of a certificate that has no DNS name in `subjectAltName`.
 

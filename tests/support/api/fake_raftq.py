@@ -218,7 +218,7 @@ class FakeOperations:
         self.error: OperationRefused | None = None
 
     def diagnose(self) -> Diagnostics:
-        return Diagnostics("3.11", "Linux", {"profile": "steady"}, ("raftq-0 leads",))
+        return Diagnostics("3.15", "Linux", {"profile": "steady"}, ("raftq-0 leads",))
 
     def drain(self) -> None:
         self._call("drain")

@@ -88,9 +88,8 @@ class Member:
         return (self.copies / f"raftq.{key}").read_text()
 
     def is_trusted_by(self, ca: dict[str, str], name: str = NAME) -> bool:
-        """Return whether a client with the strict rules of Python 3.13 accepts this agent's certificate."""
+        """Return whether a client with Python's strict default rules accepts this agent's certificate."""
         client, server = ssl.create_default_context(cadata=ca["ca.crt"]), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        client.verify_flags |= ssl.VERIFY_X509_STRICT
         identity = self.read("tls.pem").encode()  # `ssl` would open the file twice, while the agent may replace it
         load_pem(server, identity, identity)
         try:

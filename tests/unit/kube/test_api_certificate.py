@@ -1,4 +1,4 @@
-"""Connections to API servers with the certificates of different distributions, as Python 3.13 and later check them."""
+"""Connections to API servers with the certificates of different distributions, which Python's defaults may reject."""
 
 import ssl
 from collections.abc import AsyncIterator, Callable

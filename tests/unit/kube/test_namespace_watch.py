@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import gc
 import json
 import threading
 from unittest.mock import Mock
@@ -18,14 +17,6 @@ from raftq_k8s.kube.resources import PODS
 from tests.support.kube.cluster_authority import ClusterAuthority
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.logged import logged
-
-
-@pytest.fixture(autouse=True, scope="module")
-def collect_failed_tasks():
-    """kopf leaves failed tasks behind, which log a traceback when they are collected. In Python 3.11, that raises a
-    SystemError in a later test if it happens during `ast.parse` (python/cpython#106905)."""
-    yield
-    gc.collect()
 
 
 @pytest.fixture(autouse=True)
@@ -126,7 +117,7 @@ async def test_only_pods_of_the_namespace_are_read(api, shown):
 
 
 async def test_new_authority_of_the_api_is_trusted(server_tls, tmp_path):
-    """Neither has the extensions that Python demands since 3.13."""
+    """Neither has the extensions that Python demands by default."""
     old, new = ClusterAuthority(), ClusterAuthority()
     trusted = tmp_path / "ca.crt"
     trusted.write_bytes(old.pem)

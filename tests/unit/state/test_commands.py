@@ -79,7 +79,7 @@ def with_unknown_field(field: bytes) -> bytes:
         PUT_BYTES + b"\x00",
         with_unknown_field(b"\xc0"),
         with_unknown_field(b"\x91" * 500 + b"\x90"),
-        with_unknown_field(b"\x91" * 2_000 + b"\x90"),  # Python 3.11 cannot skip it, 3.13 can
+        with_unknown_field(b"\x91" * 2_000 + b"\x90"),  # whether msgspec can skip it depends on the interpreter
         b"\xdc\x00\x03" + PUT_BYTES[1:],
         b"\x93\xd9\x03put" + PUT_BYTES[5:],
         b"\x92\xadclose-session\xcf" + (1).to_bytes(8, "big"),

@@ -117,7 +117,7 @@ async def test_refusals_share_one_sweep_of_a_full_table(monkeypatch):
 
 
 async def test_pipelined_requests_take_turns_with_other_work(agent):
-    """From Python 3.12, aiohttp starts handlers eagerly, and would serve these without a pause."""
+    """aiohttp starts handlers eagerly, and would serve these without a pause."""
     counts, served = agent.api.requests.counts, [0]
     _, writer = await asyncio.open_connection("127.0.0.1", agent.api.port)
     writer.write(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n" * 200)
