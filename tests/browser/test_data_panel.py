@@ -240,16 +240,6 @@ async def test_panel_recovers_when_the_agent_is_back(panel):
     await expect(panel.notice).to_have_count(0)
 
 
-async def test_agent_that_ignores_the_order_is_reported(panel):
-    async def drop_order(route):
-        await route.continue_(url=route.request.url.replace("&order=name", ""))
-
-    await panel.page.route(LISTINGS, drop_order)
-    await panel.show({"b": 1, "a": 2})
-    await expect(panel.notice).to_contain_text("upgrade")
-    await expect(panel.names).to_have_count(0)
-
-
 async def test_document_without_keys_is_not_shown_as_empty(panel):
     await panel.show([1, 2])
     await expect(panel.notice).to_contain_text("raftq data get")

@@ -16,7 +16,7 @@ const PAGE_LONG_VALUES = 10;
 const SILENT_MS = 15000;
 
 const STRING = String.raw`"[^"\\]*(?:\\.[^"\\]*)*"`;
-const HEAD = /^\{"revision":(\d+),("order":"name",)?"keys":\{/;
+const HEAD = /^\{"revision":(\d+),"order":"name","keys":\{/;
 const KEY_HEAD = new RegExp(String.raw`^,?(${STRING}):\{"revision":(\d+),"value":`);
 const TOKEN = new RegExp(`${STRING}|["{}]`, "g");
 
@@ -121,9 +121,8 @@ export function parseListing(text) {
 }
 
 function parseHead(text) {
-  const [head, revision, order] = text.match(HEAD) ?? [];
+  const [head, revision] = text.match(HEAD) ?? [];
   if (!head) throw new Error("the response is not a list of keys");
-  if (!order) throw new Error("the agent that responded must be upgraded before it can list keys by name");
   return { revision: Number(revision), rest: text.slice(head.length) };
 }
 
