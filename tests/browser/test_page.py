@@ -322,7 +322,8 @@ async def test_crowded_latency_axis_has_only_numbers_as_labels(cluster, page):
           CanvasRenderingContext2D.prototype.fillText = function (text) {
             if (box.contains(this.canvas) && text.endsWith("s")) labels.push(text);
           };
-          const { html, render } = await import(new URL("ui/files/preact.js", location));
+          const { render } = await import(new URL("ui/files/preact.js", location));
+          const { html } = await import(new URL("ui/files/html.js", location));
           const { Lines } = await import(new URL("ui/files/plots.js", location));
           const lines = new Map([["raftq-0", [0.5, 5000]]]);
           render(html`<${Lines} lines=${lines} times=${[1, 2]} view=${{ at: 2, members: [] }} range=${60} />`, box);

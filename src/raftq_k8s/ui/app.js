@@ -1,6 +1,8 @@
 /** Main page of the web UI. It shows whether traffic reaches the leader, each member's state and the history. */
 
-import { html, render, useEffect, useReducer, useRef, useState } from "./preact.js";
+import { render } from "./preact.js";
+import { useEffect, useReducer, useRef, useState } from "./preact-hooks.js";
+import { html } from "./html.js";
 import { Data } from "./data.js";
 import { ago, bytes, count, dayAndTime, duration, milliseconds } from "./format.js";
 import { Bands, changesWithin, Lines, RANGES, unobserved, usualRange, withoutTraffic } from "./plots.js";

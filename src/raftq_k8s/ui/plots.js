@@ -1,6 +1,7 @@
 /** Charts over time: a band with the roles of each member, and line charts of latencies. */
 
-import { html, useEffect, useLayoutEffect, useRef, useState } from "./preact.js";
+import { useEffect, useLayoutEffect, useRef, useState } from "./preact-hooks.js";
+import { html } from "./html.js";
 import { clock, count, duration, milliseconds } from "./format.js";
 import { isTimed, KEPT_S, MIN_OUTAGE_S } from "./recording.js";
 

@@ -1,6 +1,7 @@
 /** The form that asks for the API token, in the data panel or for the whole page. */
 
-import { html, useEffect, useRef, useState } from "./preact.js";
+import { useEffect, useRef, useState } from "./preact-hooks.js";
+import { html } from "./html.js";
 import { keepToken } from "./stream.js";
 
 /**

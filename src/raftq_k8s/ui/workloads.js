@@ -1,6 +1,7 @@
 /** Tables of the singletons and the leader Services. A table is hidden if it has no rows. */
 
-import { html, useEffect, useState } from "./preact.js";
+import { useEffect, useState } from "./preact-hooks.js";
+import { html } from "./html.js";
 import { ago } from "./format.js";
 import { get, TIMEOUT_MS } from "./stream.js";
 
