@@ -6,21 +6,26 @@ data in one atomic step. If it is persistent, it must also save the highest term
 """
 
 import sys
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Lock
 
 
 class Store(BaseHTTPRequestHandler):
+    lock = Lock()
     highest_term = 0
     written: bytes = b""
 
     def do_PUT(self) -> None:
         term = int(self.headers["X-Term"])
         body = self.rfile.read(int(self.headers["Content-Length"]))
-        if term < Store.highest_term:
+        with Store.lock:
+            is_current = term >= Store.highest_term
+            if is_current:
+                Store.highest_term, Store.written = term, body
+        if is_current:
+            self._answer(200, b"written\n")
+        else:
             self._answer(409, f"term {term} is over: {Store.highest_term} is the latest\n".encode())
-            return
-        Store.highest_term, Store.written = term, body
-        self._answer(200, b"written\n")
 
     def do_GET(self) -> None:
         self._answer(200, Store.written)
@@ -36,4 +41,5 @@ class Store(BaseHTTPRequestHandler):
 
 
 if __name__ == "__main__":
-    HTTPServer(("127.0.0.1", int(sys.argv[1])), Store).serve_forever()  # serial requests make each write atomic
+    # With threads, a writer that freezes in the middle of a request does not block its successor.
+    ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Store).serve_forever()

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -138,7 +139,8 @@ def test_store_rejects_a_writer_with_an_old_term(tmp_path):
             former.says("writing in term 7")
             os.kill(former.process.pid, signal.SIGSTOP)
             later = Program(tmp_path, *writer, RAFTQ_TERM="8")
-            with running(later):
+            # The silent connection stands for a writer that is frozen in the middle of a request.
+            with socket.create_connection(("127.0.0.1", port)), running(later):
                 later.says("writing in term 8")
                 os.kill(former.process.pid, signal.SIGCONT)
                 assert former.process.wait(10) == 1
