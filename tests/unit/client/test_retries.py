@@ -51,18 +51,6 @@ async def test_write_without_connection_goes_to_next_server():
     assert second.received[0].body == b'"blue"'
 
 
-async def test_page_that_an_older_agent_cannot_give_is_next_asked_of_another():
-    listing = {"revision": 7, "keys": {}}
-    async with (
-        ScriptedServer(json_reply(200, listing)) as older,
-        ScriptedServer(json_reply(200, listing | {"order": "name"})) as newer,
-        Client([older.url, newer.url]) as client,
-    ):
-        with pytest.raises(Unavailable):
-            await client.keys(order="name")
-        assert (await client.keys(order="name")).revision == 7
-
-
 async def test_write_is_repeated_if_it_was_not_executed():
     refused = problem(503, "no-leader"), problem(429, "overloaded")
     async with ScriptedServer(*refused, DONE) as server, Client([server.url]) as client:

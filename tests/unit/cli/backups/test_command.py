@@ -19,6 +19,7 @@ import pytest
 
 from raftq_k8s import NoLeader, Raftq
 from raftq_k8s.agent.startup_tasks import RecoveryRecord, read_recovery_record
+from raftq_k8s.api.problems import no_leader
 from raftq_k8s.cli.app import run
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.offline_recovery import BackupHeader
@@ -342,8 +343,8 @@ def test_standard_output_by_its_name_gets_the_snapshot_alone(node, tmp_path):
 def test_saving_fails_but_keeps_the_file_unless_the_member_has_caught_up(raftq, tmp_path, monkeypatch, state):
     if state == "leaderless":
         monkeypatch.setattr(Raftq, "read", AsyncMock(side_effect=NoLeader))
-    elif state == "behind":
-        monkeypatch.setattr("raftq_k8s.client.client.revision_of", lambda _: 1 << 40)
+    elif state == "behind":  # behind a Service, the download can reach another member than the confirmation
+        monkeypatch.setattr("raftq_k8s.api.cluster.wait_until_current", AsyncMock(side_effect=no_leader("it lags")))
     code, out, error = raftq("snapshot", "save", str(tmp_path / "backup"), "--json")
     expected = (0, True, True) if state == "current" else (3, False, False)
     assert (code, json.loads(out)["caught_up"], error == "") == expected

@@ -14,6 +14,7 @@ import pytest
 import yaml
 
 from raftq_k8s import NoLeader, Raftq
+from raftq_k8s.api.problems import no_leader
 from raftq_k8s.cli.backups import sources as backups
 from raftq_k8s.cli.backups.folder import BackupFile, BackupFolder, displaced
 from raftq_k8s.client import Client
@@ -215,7 +216,7 @@ def test_wait_ends_at_its_deadline_or_at_a_rejection(raftq, choose_source, tmp_p
 @pytest.mark.parametrize(
     ("function", "mock"),
     [
-        ("client.client.revision_of", Mock(return_value=FAR_AHEAD)),
+        ("api.cluster.wait_until_current", AsyncMock(side_effect=no_leader("it lags"))),
         ("cli.backups.sources.cluster_of", AsyncMock(return_value="other")),
     ],
 )
