@@ -312,7 +312,7 @@ class HandoverController:
     def _decide(self, answers: Answers) -> HandOver | KeepLeadership | None:
         if not self._leads():
             return None
-        ages_s = [age_s for report in (self.peer_health(), *answers.values()) for age_s in report.handover_ages_s]
+        ages_s = [*report.handover_ages_s for report in (self.peer_health(), *answers.values())]
         leader = self._leader_health()
         prefers_ready = leader.steps_aside or leader.volume_full or leader.pod == UNSELECTED
         peers = self.successors.peers(answers, prefers_ready=prefers_ready)

@@ -80,7 +80,7 @@ class BridgeController(Reconciler):
         self._routing_role = context.manager.get(RoutingRole)
         self.services = LabelServices(context)
         families = [each.address_type for each in own.endpoints]
-        pool = {name for family in families for name in bridge_rules.slice_names(settings.pods.statefulset, family)}
+        pool = {*bridge_rules.slice_names(settings.pods.statefulset, family) for family in families}
         direct_route = context.manager.find(DirectRouteController)
         self._bridged = direct_route.bridged if direct_route else BridgedPorts()
         self._slices = OwnSlices(context, own.pod, pool, managed_by(MANAGER), self._loop)

@@ -144,7 +144,7 @@ class DirectRouteController(Reconciler):
         if (addresses := self.addresses) is None:
             return None
         pods = {pod.name for each in self._observed for pod in each.pods}
-        missing_ports = {port for each in self._observed for port in self._ports.missing_from(each.ports or ())}
+        missing_ports = {*self._ports.missing_from(each.ports or ()) for each in self._observed}
         return DirectRouteReport(
             service=self._own.service,
             endpoints=addresses,
@@ -300,7 +300,7 @@ class DirectRouteController(Reconciler):
 
     async def _absent_pods(self, slices: Iterable[EndpointSlice]) -> list[Uid]:
         """Return the pods that have an address in these EndpointSlices but no longer exist."""
-        pods = {pod for each in slices for pod in each.pods} - {self._own.pod}
+        pods = {*each.pods for each in slices} - {self._own.pod}
         return [pod.uid for pod in pods if await self._is_absent(pod)]
 
     async def _is_absent(self, pod: PodReference) -> bool:

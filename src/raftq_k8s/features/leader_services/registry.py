@@ -49,7 +49,7 @@ class LeaderServices:
 
     @property
     def controllers(self) -> list[ServiceController]:
-        return [each for namespace in self._namespaces.values() for each in namespace.controllers.values()]
+        return [*namespace.controllers.values() for namespace in self._namespaces.values()]
 
     def changes(self) -> dict[tuple[str, str], int]:
         """Return how many times this agent has changed the active pod of each leader Service.

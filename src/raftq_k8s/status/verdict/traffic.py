@@ -131,7 +131,7 @@ def _judge_pods(view: ClusterView | None, routes: Sequence[Route]) -> TrafficVer
         return TrafficVerdict(TrafficState.UNKNOWN, IS_UNKNOWN, "no agent has reported the state of a cluster")
     endpoints = _find_endpoints(view)
     if endpoints is None and view.label is not None:
-        endpoints = sorted({pod for each in routes for pod in each.targets}) or None
+        endpoints = sorted({*each.targets for each in routes}) or None
     if endpoints is None:
         return _judge_without_endpoints(view)
     if not endpoints:
