@@ -1,11 +1,14 @@
 """`raftq salvage` reads the volumes of all releases, and `raftq rebuild` writes with the agents' own release."""
 
+import ast
 import json
 import sys
 from asyncio.subprocess import PIPE
+from pathlib import Path
 
 import pytest
 
+from raftq_k8s.cli.rebuild import remote_volume, volume_program
 from raftq_k8s.cli.rebuild.remote_volume import RemoteVolume
 from raftq_k8s.cli.rebuild.survey import replay_folder
 from raftq_k8s.node.offline_recovery import BackupHeader
@@ -18,6 +21,8 @@ from tests.support.releases.stored_data import KEYS, MEMBER, WRITERS, since, unp
 
 OLDEST_IMAGE = "3bf96830"
 """The release 0.13.0, whose image is the oldest that the two commands support."""
+OLDEST_PYTHON = (3, 11)
+"""The oldest Python on which an image of a supported release can have been built."""
 
 START = """
 import asyncio, json, sys
@@ -78,6 +83,30 @@ def test_volume_of_released_main_is_salvaged_without_its_watermark(main, harm, t
     [watermark] = unpack_volume(main, tmp_path).glob("raftq.*mark")
     harm(watermark)
     assert json.loads(replayed(tmp_path)[1].document.whole()[0]) == KEYS
+
+
+def check_syntax(program):
+    """Raise `SyntaxError` if the oldest Python cannot parse `program`. Ruff finds the cases that `ast` overlooks."""
+    tree = ast.parse(program, feature_version=OLDEST_PYTHON)
+    if any(getattr(node, "is_lazy", False) for node in ast.walk(tree)):  # `feature_version` lets these pass
+        raise SyntaxError("lazy imports need Python 3.15")
+
+
+@pytest.mark.parametrize(
+    "program", [Path(volume_program.__file__).read_text(), remote_volume._LOADER], ids=["volume program", "loader"]
+)
+def test_program_for_installed_images_has_the_syntax_of_their_oldest_python(program):
+    check_syntax(program)
+
+
+@pytest.mark.parametrize(
+    "program",
+    ["try: pass\nexcept A, B: pass", "lazy import a", "lazy from a import b", "type X = int", "def f[T](): 0"],
+)
+def test_syntax_of_a_later_python_is_noticed(program):
+    ast.parse(program)
+    with pytest.raises(SyntaxError):
+        check_syntax(program)
 
 
 @HISTORY.mark

@@ -16,6 +16,9 @@ these names, their arguments, and the fields of their results:
 Do not move or rename them, and import nothing that 0.13.0 lacks. `tests/compatibility/test_rebuild.py` runs this
 program with the source of each supported version. The imports are late, because reading a volume needs none of them.
 
+Those images can have Python 3.11, so use only its syntax and its library, and no annotation that names a later
+definition. The same test file parses this program as Python 3.11 would.
+
 The request is one line of JSON on standard input. For the operation `stage`, a backup follows. The reply is one gzip
 stream on standard output: a line of JSON, and for `send` the files that the line lists. gzip reveals a cut-off reply.
 
