@@ -115,11 +115,14 @@ async def test_response_has_all_fields_and_headers(agents: Agents, call: Call) -
 
 
 _QUERY = re.compile(r"""v1/(?:data|events|snapshot)[\w/]*\?[^\s"'`]+""")
+_UI_QUERY = "consistency=local&order=name&prefix=&limit=100&after=colour"
+"""The parameters that the release's `ui/listing.js` collects in its variable `query`."""
 
 
 async def test_queries_in_the_releases_manual_web_ui_and_examples_are_served(agents: Agents) -> None:
     patterns = "README.md", "docs/**/*.md", "examples/**/*.go", "examples/**/*.py", "src/raftq_k8s/ui/*.js"
     text = "\n".join(file.read_text() for pattern in patterns for file in source_of(RELEASE).glob(pattern))
+    text = text.replace("${query}", _UI_QUERY)
     targets = {re.sub(r"%[sd]|\$\{.*\}|(?<=after=)\d+", "0", found) for found in _QUERY.findall(text)}
     assert len(targets) >= 8
     await agents.todays.request("PUT", "/v1/data/shape", b"1")
