@@ -1,13 +1,23 @@
 """Entry point of the `raftq` command.
 
 `raftq agent` and `raftq run` are started directly, without importing typer and rich. This saves memory in these
-long-running processes. It also leaves the command line of the program under `raftq run` unparsed.
+long-running processes. It also leaves the command line of the program under `raftq run` unparsed. `raftq --version`
+skips them too, because it would spend most of its time on them.
 """
 
 import os
 import signal
 import sys
 from types import FrameType
+lazy from contextlib import nullcontext, suppress
+
+lazy from raftq_k8s.agent import main as agent_main
+lazy from raftq_k8s.cli import app
+lazy from raftq_k8s.cli.early_parser import without_options
+lazy from raftq_k8s.cli.sidecar.helm_plugin import run_for_helm
+lazy from raftq_k8s.release import release
+lazy from raftq_k8s.util.late_imports import lazy_imports, preload_standard_library
+lazy from raftq_k8s.wrapper import command as wrapper_command
 
 _OPTIONAL = {"kubernetes", "aiohttp_socks"}
 """The packages that only the pip extra `kubectl` installs."""
@@ -30,9 +40,8 @@ def main() -> None:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         # PID 1 of a container ignores SIGTERM by default, and the agent installs its handler only later.
         signal.signal(signal.SIGTERM, _exit)
-        from raftq_k8s.agent.main import main as run_agent
-
-        sys.exit(run_agent(sys.argv[2:]))
+        preload_standard_library()
+        sys.exit(agent_main.main(sys.argv[2:]))
 
     if sys.argv[1:2] == ["run"]:
         ending = {signal.SIGTERM, signal.SIGINT}
@@ -42,23 +51,23 @@ def main() -> None:
         # Block all other signals until the watchdog has started. This also unblocks SIGTERM and SIGINT, because the
         # launcher from `tools/image/launcher.c` blocks every signal.
         signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals() - ending)
-        from raftq_k8s.wrapper.command import main as run_program
+        sys.exit(wrapper_command.main(sys.argv[2:]))
 
-        sys.exit(run_program(sys.argv[2:]))
-
+    if sys.argv[1:] == ["--version"]:
+        with suppress(OSError):  # the full command line reports such an error
+            os.write(1, f"{release()}\n".encode())
+            return
     if os.environ.get("HELM_PLUGIN_NAME") == "raftq":  # Helm 4 has started deploy/helm/raftq-plugin
-        from raftq_k8s.cli.sidecar.helm_plugin import run_for_helm
-
         sys.exit(run_for_helm(_run_command))
     sys.exit(_run_command())
 
 
 def _run_command() -> int | str:
     """Run a command of the CLI, and return its exit code, or the reason why it cannot run."""
+    is_proxy = without_options(sys.argv[1:])[:1] == ["proxy"]
     try:
-        from raftq_k8s.cli.app import run
-
-        return run(sys.argv[1:])
+        with nullcontext() if is_proxy else lazy_imports():
+            return app.run(sys.argv[1:])
     except ModuleNotFoundError as error:
         if error.name in _NOT_ON_WINDOWS:
             return _NEEDS_POSIX

@@ -23,6 +23,7 @@ from typing import Any
 from raftq_k8s.util import nonblocking_output
 from raftq_k8s.util.agent_address import authorization, parse_address, uses_tls
 from raftq_k8s.util.boottime import boottime
+from raftq_k8s.util.late_imports import CODECS, preload
 from raftq_k8s.wrapper.agent_connection import load_tls
 from raftq_k8s.wrapper.agents import AgentsClient, AgentUnavailable, ElectionRequestRefused
 from raftq_k8s.wrapper.container import container_of_watchdog, find_termination_log
@@ -316,6 +317,7 @@ def _probes_of(options: dict[str, Any]) -> Probes | None:
 
 
 def main() -> int:
+    preload(*CODECS)
     nonblocking_output.install()
     options = json.loads(sys.argv[1])
     addresses = [parse_address(each) for each in options["servers"]]

@@ -3,6 +3,7 @@ import sys
 import pytest
 
 from raftq_k8s.cli import main
+from raftq_k8s.release import release
 
 
 @pytest.fixture
@@ -15,7 +16,7 @@ def arguments(monkeypatch):
 
 def test_agent_and_run_are_started_without_typer(arguments, monkeypatch):
     started = []
-    monkeypatch.setitem(sys.modules, "raftq_k8s.cli.app", None)  # importing it fails
+    monkeypatch.setattr("raftq_k8s.cli.app.run", None)
     monkeypatch.setattr("raftq_k8s.agent.main.main", lambda words: started.append(words) or 3)
     monkeypatch.setattr("raftq_k8s.wrapper.command.main", lambda words: started.append(words) or 4)
     for command, code in (("agent", 3), ("run", 4)):
@@ -24,6 +25,24 @@ def test_agent_and_run_are_started_without_typer(arguments, monkeypatch):
             main.main()
         assert ended.value.code == code
     assert started == [["--name", "raftq-0"]] * 2
+
+
+def test_version_is_printed_without_typer(arguments, monkeypatch, capfd):
+    monkeypatch.setattr("raftq_k8s.cli.app.run", None)
+    arguments("--version")
+    main.main()
+    assert capfd.readouterr().out == f"{release()}\n"
+
+
+@pytest.mark.parametrize(
+    ("words", "mode"), [("status", "all"), ("-n proxy status", "all"), ("proxy", "normal"), ("-n a proxy", "normal")]
+)
+def test_every_command_but_the_proxy_imports_lazily(arguments, monkeypatch, words, mode):
+    monkeypatch.setattr("raftq_k8s.cli.app.run", lambda _: sys.get_lazy_imports())
+    arguments(*words.split())
+    with pytest.raises(SystemExit, match=mode):
+        main.main()
+    assert sys.get_lazy_imports() == "normal"
 
 
 @pytest.mark.parametrize("package", ["kubernetes", "aiohttp_socks"])

@@ -20,4 +20,4 @@ def test_no_module_has_more_than_700_lines():
 
 
 def test_package_root_has_only_the_public_names():
-    assert {file.stem for file in PACKAGE.glob("*.py")} == {"__init__", "library", "release"}
+    assert {file.stem for file in PACKAGE.glob("*.py")} == {"__init__", "release"}
