@@ -3,6 +3,8 @@
 from copy import replace
 from typing import Any
 
+import msgspec
+
 from raftq_k8s.raft import consensus, crash_evidence, election, lease, quorum, replication, transfer
 from raftq_k8s.raft.log import Log
 from raftq_k8s.raft.membership import Identity
@@ -317,7 +319,7 @@ _accept_evidence = crash_evidence.accept
 def _count_any_refusal(
     state: RaftState, leader: Leader, response: AppendResponse | SnapshotResponse, now: Instant
 ) -> None:
-    _record_acknowledgement(state, leader, replace(response, firm=True), now)
+    _record_acknowledgement(state, leader, msgspec.structs.replace(response, firm=True), now)
 
 
 _record_acknowledgement = lease._record_acknowledgement

@@ -4,7 +4,6 @@ The description of a struct's field is the docstring below that field.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from copy import replace
 
 import msgspec
 
@@ -26,7 +25,7 @@ def document(routes: Iterable[tuple[str, str]], *, version: str, needs_token: Ca
         return {"$ref": f"#/components/schemas/{struct.__name__}"}
 
     operations = {
-        key: replace(Operation(*msgspec.to_builtins(each, enc_hook=refer)), access=each.access)
+        key: Operation(*msgspec.to_builtins(each, enc_hook=refer))._replace(access=each.access)
         for key, each in OPERATIONS.items()
     }
     paths: dict[str, Json] = {}
