@@ -63,7 +63,7 @@ def recover(agents, capsys, monkeypatch):
     async def run_command(*arguments):
         works = []
         with monkeypatch.context() as patch:
-            patch.setattr(client_options, "run_work", lambda client, work, _: works.append((client, work)))
+            patch.setattr(client_options, "run_work", lambda client, work: works.append((client, work)))
             run(["recover", *arguments, "--server", f"http://{agents[0].address}"])
         [(client, work)] = works
         async with client:
