@@ -1,9 +1,12 @@
+import os
+import subprocess
 import sys
 
 import pytest
 
 from raftq_k8s.cli import main
 from raftq_k8s.release import release
+from tests.support import processes
 
 
 @pytest.fixture
@@ -32,6 +35,16 @@ def test_version_is_printed_without_typer(arguments, monkeypatch, capfd):
     arguments("--version")
     main.main()
     assert capfd.readouterr().out == f"{release()}\n"
+
+
+@pytest.mark.parametrize("option", ["--version", "--help"])
+def test_closed_pipe_ends_a_command_without_a_message(option):
+    reading, writing = os.pipe()
+    os.close(reading)
+    command = [sys.executable, "-u", "-m", main.__name__, option]
+    with os.fdopen(writing, "wb") as output:
+        ended = processes.run(command, stdout=output, stderr=subprocess.PIPE)
+    assert (ended.returncode, ended.stderr) == (141, b"")
 
 
 @pytest.mark.parametrize(
