@@ -46,8 +46,8 @@ test-all test-extended: PER_PROCESSOR = 3
 test-all: .venv/dev.stamp ## also run the slow tests, and those that need Helm or other programs; use before each push (10 minutes)
 	@.ci/lint-beside '$(LINT) && $(LINT_MACOS)' $(PYTEST_PARALLEL) $(ARGS)
 
-test-extended: .venv/dev.stamp ## run only what test-all adds to test
-	@.ci/lint-beside '$(LINT_MACOS)' $(PYTEST_PARALLEL) --suite=extended $(ARGS)
+test-extended: .venv/dev.stamp ## run only the tests that test-all adds to test
+	@$(PYTEST_PARALLEL) --suite=extended $(ARGS)
 
 tools: $(CREATED) ## install Helm 4, Helm 3, kubectl and Traefik from conda-forge into .venv (needs micromamba, mamba or conda)
 	@.ci/install-tools
