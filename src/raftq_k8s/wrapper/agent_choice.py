@@ -28,7 +28,7 @@ import math
 from collections.abc import Sequence
 from enum import Enum, auto
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 
 CHECK_MS = 10_000.0
 """Shortest time in milliseconds between two returns to `--server` (rule 3)."""

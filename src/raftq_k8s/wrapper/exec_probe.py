@@ -39,7 +39,7 @@ _READ_BYTES = 65536
 _KEPT_BYTES = 4096
 _QUOTED_CHARACTERS = 200
 
-Result = tuple[str, bool]
+type Result = tuple[str, bool]
 """Why the command failed, or an empty string if it passed, and whether it could be started."""
 
 

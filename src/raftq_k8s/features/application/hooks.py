@@ -75,7 +75,7 @@ class Hook:
         """Extend the lease of the running application. By default, do nothing."""
 
 
-HookCall = Callable[[Hook], Coroutine[Any, Any, None]]
+type HookCall = Callable[[Hook], Coroutine[Any, Any, None]]
 
 
 class HookRunner:
