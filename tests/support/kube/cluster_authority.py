@@ -26,14 +26,17 @@ _SIGNING = x509.KeyUsage(
 
 
 class ClusterAuthority:
-    """Neither the authority nor the certificates that it issues have key identifiers."""
+    """By default, neither the authority nor the certificates that it issues have key identifiers."""
 
-    def __init__(self, *, key_usage: bool = True, parent: Self | None = None) -> None:
+    def __init__(self, *, key_usage: bool = True, key_identifiers: bool = False, parent: Self | None = None) -> None:
+        self._has_identifiers = key_identifiers
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"kubernetes-{id(self)}")])
         builder = _certificate(self._name, self._key).add_extension(x509.BasicConstraints(True, None), critical=True)
         if key_usage:
             builder = builder.add_extension(_SIGNING, critical=True)
+        if key_identifiers:
+            builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(self._key.public_key()), False)
         self._certificate = (parent or self)._sign(builder)
 
     @property
@@ -63,6 +66,9 @@ class ClusterAuthority:
         context.load_cert_chain(file)
 
     def _sign(self, builder: x509.CertificateBuilder) -> x509.Certificate:
+        if self._has_identifiers:
+            identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
+            builder = builder.add_extension(identifier, critical=False)
         return builder.issuer_name(self._name).sign(self._key, hashes.SHA256())
 
 

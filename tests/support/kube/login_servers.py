@@ -27,7 +27,7 @@ class LoginServer:
 
     def __init__(self, folder: Path) -> None:
         self.url = ""
-        self.authority = ClusterAuthority()
+        self.authority = ClusterAuthority(key_identifiers=True)  # the package `kubernetes` demands them
         self.authority_data = b64encode(self.authority.pem).decode()
         self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.authority.issue(self.tls, folder)
