@@ -14,6 +14,7 @@ SKIPPED_CHECKS = {
     "raftq.validateExposure": ["`service.leaderType`"],
     "raftq.validateExtraClaims": ["add a volume", "cannot shrink", "resize the volumes", "`extraVolumeClaimTemplates`"],
     "raftq.validateHighestFirst": ["break the quorum"],
+    "raftq.validateInstalledVersion": ["skips a version", "skips a version"],
     "raftq.validateKeptPort": ["adds the proxy", "port name"],
     "raftq.validateKeptUser": ["keep the user 65532"],
     "raftq.validateLeaderPort": ["to a proxy port"],

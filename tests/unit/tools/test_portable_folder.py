@@ -36,15 +36,27 @@ def test_folder_has_the_modules_that_the_wrapper_imports_late():
         for alias in node.names
     }
     missing = {name for name in late if name not in LATER and name.rpartition(".")[0] not in LATER}
-    assert ("ssl" in late, missing) == (True, set())
+    assert ("raftq_k8s.wrapper.agent_tls.AgentTls" in late, missing) == (True, set())
 
 
 @pytest.fixture(scope="module")
-def raftq(tmp_path_factory):
-    """Return a function that runs the folder's `raftq`. It names the loader, because the folder is not at `/raftq`."""
+def folder(tmp_path_factory):
     folder = tmp_path_factory.mktemp("image") / "raftq"
     variables = os.environ | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}  # for patchelf
     processes.run([sys.executable, REPOSITORY / "tools/image/portable_folder.py", folder], env=variables, check=True)
+    return folder
+
+
+@pytest.mark.slow
+def test_folder_has_what_the_wrapper_imports_lazily_but_no_other_command(folder):
+    modules = {file.stem for file in folder.rglob("*.pyc")}
+    assert {"difflib", "exec_probe", "ssl", "tls_context"} <= modules
+    assert modules.isdisjoint({"agent", "early_parser", "helm_plugin"})
+
+
+@pytest.fixture(scope="module")
+def raftq(folder):
+    """Return a function that runs the folder's `raftq`. It names the loader, because the folder is not at `/raftq`."""
     loader = next(folder.glob("lib/ld-*"))
     command = [loader, "--library-path", folder / "lib", folder / "bin/python3", "-I", folder / "bin/raftq"]
     return lambda *words: processes.run([*command, *words], capture_output=True, text=True, check=False)
