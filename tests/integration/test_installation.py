@@ -79,7 +79,8 @@ def closed_port():
 
 def test_cli_needs_no_extra(from_wheel):
     [package] = metadata.distributions(path=[str(from_wheel.packages)])
-    always_installed = {each.name for each in map(Requirement, package.requires) if each.marker is None}
+    requirements = map(Requirement, package.requires)
+    always_installed = {each.name for each in requirements if each.marker is None or each.marker.evaluate()}
     assert always_installed >= {"typer", "rich", "cryptography", "pyyaml"}
 
 

@@ -56,7 +56,7 @@ def main() -> None:
     if sys.argv[1:] == ["--version"]:
         with suppress(OSError):  # the full command line reports such an error
             os.write(1, f"{release()}\n".encode())
-            return
+            sys.exit(0)
     if os.environ.get("HELM_PLUGIN_NAME") == "raftq":  # Helm 4 has started deploy/helm/raftq-plugin
         sys.exit(run_for_helm(_run_command))
     sys.exit(_run_command())

@@ -33,7 +33,8 @@ def test_agent_and_run_are_started_without_typer(arguments, monkeypatch):
 def test_version_is_printed_without_typer(arguments, monkeypatch, capfd):
     monkeypatch.setattr("raftq_k8s.cli.app.run", None)
     arguments("--version")
-    main.main()
+    with pytest.raises(SystemExit, match=r"^0$"):
+        main.main()
     assert capfd.readouterr().out == f"{release()}\n"
 
 
