@@ -85,8 +85,8 @@ def mount(folder, values):
 async def send_every_kind_of_request(agent, token):
     routes = set(map(" ".join, OPERATIONS)) - DISRUPTIVE
     await walk([agent.url], routes, {"Authorization": f"Bearer {token}", "Accept-Encoding": "gzip"})
-    await walk([agent.url], DISRUPTIVE, {"Host": "bücher.example"})
-    await send_malformed(agent.http_port, MalformedRequests(1).conversation, 100)
+    await walk([agent.url], DISRUPTIVE, {})
+    await send_valid_and_malformed(agent.http_port, "http://xn--bcher-kva.example/v1/status")
     for encoding in ENCODINGS:
         body, headers = json.dumps("é").encode(encoding), {"Authorization": f"Bearer {token}"}
         await agent.request("PUT", "/v1/data/text", body, headers=headers)
@@ -178,7 +178,7 @@ def is_listening(port):
 
 async def send_valid_and_malformed(port, path):
     await send_malformed(port, lambda: [f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()], 1)
-    await send_malformed(port, MalformedRequests(1).conversation, 30)
+    await send_malformed(port, MalformedRequests(1).conversation, 60)
 
 
 async def rotate_and_fail_over(cluster, folder):

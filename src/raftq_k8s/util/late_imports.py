@@ -14,6 +14,7 @@ from importlib import import_module
 
 CODECS = (
     "encodings.idna",
+    "encodings.punycode",
     "encodings.utf_8_sig",
     *(f"encodings.utf_{bits}{order}" for bits in (16, 32) for order in ("", "_be", "_le")),
 )
