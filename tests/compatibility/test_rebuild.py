@@ -16,7 +16,7 @@ from raftq_k8s.storage.offline import inspect_volume
 from tests.support import processes
 from tests.support.cli.volume_copies import read_files
 from tests.support.prerequisites import HISTORY
-from tests.support.releases.released_main import variables_of
+from tests.support.releases.released_main import RELEASE, variables_of
 from tests.support.releases.stored_data import KEYS, MEMBER, WRITERS, since, unpack_volume
 
 OLDEST_IMAGE = "3bf96830"
@@ -110,7 +110,13 @@ def test_syntax_of_a_later_python_is_noticed(program):
 
 
 @HISTORY.mark
-@pytest.mark.parametrize("main", since(OLDEST_IMAGE))
+@pytest.mark.parametrize(
+    "main",
+    [
+        pytest.param(each, marks=() if each in (OLDEST_IMAGE, RELEASE) else pytest.mark.long)
+        for each in since(OLDEST_IMAGE)
+    ],
+)
 async def test_released_main_runs_the_volume_program_and_starts_on_its_result(main, tmp_path):
     """No other test runs programs older than the latest release. See the protocol in `volume_program.py`."""
     data, downloaded = unpack_volume(main, tmp_path / "data"), tmp_path / "downloaded"

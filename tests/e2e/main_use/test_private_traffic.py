@@ -8,6 +8,8 @@ import secrets
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
 from tests.support.cluster.backup_manual import Manual
 from tests.support.cluster.client_pod import ClientPod
 from tests.support.cluster.cluster_access import HTTP_PORT, Access, Image
@@ -116,6 +118,7 @@ def test_default_installation_shows_no_data_and_no_token(
     assert seen.stranger_statuses == ["401", "401", "401", "200"]
 
 
+@pytest.mark.long
 def test_control_finds_the_data_and_the_token_without_encryption(
     access: Access, faults: Faults, image: Image, tmp_path: Path, figures: list[str]
 ) -> None:

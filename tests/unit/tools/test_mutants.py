@@ -128,7 +128,7 @@ def mutants(*arguments):
     return [sys.executable, "-m", "tools.mutants", "--jobs=1", *arguments]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_run_repeats_only_the_faults_that_are_untried_or_whose_tests_have_changed(project):
     with processes.Popen(mutants("rules.py"), stdout=subprocess.PIPE, text=True) as interrupted:
         next(line for line in interrupted.stdout if line.startswith("3 of 4"))  # the last fault is an endless loop
@@ -151,7 +151,7 @@ def test_run_repeats_only_the_faults_that_are_untried_or_whose_tests_have_change
     assert (project / "src/raftq_k8s/rules.py").read_text() == RULES
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["missing.py", "../../tests/conftest.py"])
 def test_name_that_is_not_a_module_of_the_package_is_refused(project, name):
     done = processes.run(mutants(name), capture_output=True, text=True)

@@ -18,7 +18,7 @@ from tools.release.__main__ import Options
 DIGEST = f"sha256:{'0' * 64}"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @HELM.mark
 def test_same_commit_and_image_make_the_same_files(tmp_path: Path) -> None:
     """The two builds differ in their folders, file modes, times and ignored files."""
