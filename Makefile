@@ -88,7 +88,7 @@ cluster-up: ## start a three-node Kubernetes cluster with faults on this machine
 cluster-down: ## remove that cluster, and keep its downloads
 	@$(CLUSTER) down
 
-e2e: .venv/dev.stamp ## test each feature once on the Kubernetes cluster of KUBECONFIG (see tests/README.md)
+e2e: .venv/dev.stamp ## test the main uses and singletons on the Kubernetes cluster of KUBECONFIG (see tests/README.md)
 	PATH="$$PATH:$(CURDIR)/.venv/bin" $(PYTEST) tests/e2e $(ARGS)
 
 e2e-full: .venv/dev.stamp ## run all end-to-end tests, including the long ones, on the cluster of KUBECONFIG

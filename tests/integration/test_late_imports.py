@@ -187,7 +187,9 @@ async def rotate_and_fail_over(cluster, folder):
     await cluster.leader()
 
 
-@pytest.mark.parametrize("options", [(), ("--close-after=1",)], ids=["plain", "sidecar"])
+@pytest.mark.parametrize(
+    "options", [pytest.param((), marks=pytest.mark.long), ("--close-after=1",)], ids=["plain", "sidecar"]
+)
 async def test_proxy_imports_nothing_for_connections_and_a_failover(tmp_path, secured, options):
     cluster, access = secured
     imports, log = Imports(tmp_path), tmp_path / "proxy.log"

@@ -126,7 +126,7 @@ async def test_idle_follower_is_no_successor_and_stays_unready_through_a_second_
         assert await is_unready(hung)
 
 
-@pytest.mark.parametrize("hung", [2, 3])
+@pytest.mark.parametrize("hung", [2, pytest.param(3, marks=pytest.mark.long)])
 async def test_stall_of_a_majority_keeps_the_leader_and_every_member_ready(tmp_path, hung):
     async with agents(tmp_path) as (disks, *members):
         before = await leadership(*members)

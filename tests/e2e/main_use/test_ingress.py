@@ -66,6 +66,7 @@ def test_transfer_fails_no_request_through_the_label(release: Release, figures: 
         assert_round_without_failure(release, ingress, transfer, figures)
 
 
+@pytest.mark.long
 def test_pod_deletion_fails_no_request_through_the_example_ingress(release: Release, figures: list[str]) -> None:
     def deletion(leader: str) -> None:
         release.kubectl("delete", "pod", leader)

@@ -16,6 +16,8 @@ from tests.support.cluster.redis_replicas import RedisReplicas, install
 from tests.support.redis_writers import Writer
 from tests.support.waiting import Unanswered, eventually
 
+pytestmark = pytest.mark.long
+
 STALL_S = 4.0
 """Longer than the chart's default drain time, and shorter than the keeper's timeout."""
 
@@ -57,7 +59,6 @@ def test_deletion_of_the_primary_loses_no_write_and_leaves_no_warning(example: R
     eventually(lambda: is_reported_healthy(example, primary.name), "`status` and `doctor` to report no problem")
 
 
-@pytest.mark.long
 @pytest.mark.needs_image.with_args(images.derived, REDIS)
 def test_deletion_of_the_primary_while_both_replicas_stall_loses_no_write(
     example: RedisReplicas, faults: Faults, figures: list[str]

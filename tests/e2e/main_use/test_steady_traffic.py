@@ -77,6 +77,7 @@ def test_all_readers_have_the_leader_after_each_transfer(release: Release) -> No
         release.assert_readers_follow_leader()
 
 
+@pytest.mark.long
 def test_all_readers_have_the_leader_after_a_quick_return(release: Release) -> None:
     """The bridge may still have the first leader's address when that pod gets the label again."""
     first = release.wait_settled().name

@@ -55,6 +55,7 @@ def test_traffic_moves_to_the_only_ready_pod_and_an_outage_is_reported(release: 
         example.set_ready(pod, True)
 
 
+@pytest.mark.long
 def test_server_of_a_deleted_leader_answers_for_the_drain_time(release: Release, example: WebExample) -> None:
     leader = release.pods[example.wait_routed()]
     server = release.place(leader)._replace(port=PORT)

@@ -12,6 +12,8 @@ from tests.support.cluster.program_reports import PROGRAM, overlaps
 from tests.support.cluster.raftq_release import Release
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.long
+
 SERVED = """
 import http.server, threading
 server = http.server.ThreadingHTTPServer(("", 8080), http.server.SimpleHTTPRequestHandler)
@@ -61,7 +63,6 @@ def refuse(shop: Shop, deployment: Object, named: str) -> None:
     assert len(shop.reports.of(workload.name)) == 1
 
 
-@pytest.mark.long
 def test_deployment_with_a_volume_for_one_node_is_refused(shopping: Shop) -> None:
     claim = {
         "apiVersion": "v1",
@@ -79,7 +80,6 @@ def test_deployment_with_a_volume_for_one_node_is_refused(shopping: Shop) -> Non
     refuse(shopping, deployment, "ReadWriteMany")
 
 
-@pytest.mark.long
 def test_deployment_of_an_operator_is_refused(shopping: Shop) -> None:
     operator = shopping.workload("operator")
     operator.kubectl("create", "configmap", "operator")
@@ -92,13 +92,11 @@ def test_program_never_runs_twice(shopping: Shop) -> None:
     guard_and_release(shopping, shopping.deployment("one"))
 
 
-@pytest.mark.long
 def test_program_beside_another_container_never_runs_twice(shopping: Shop) -> None:
     containers = shopping.container(name="side", command=["sleep", "infinity"]), shopping.container()
     guard_and_release(shopping, shopping.deployment("several", *containers), "--container", "main")
 
 
-@pytest.mark.long
 def test_program_with_probes_never_runs_twice(shopping: Shop) -> None:
     command = ["python3", "-uc", SERVED + PROGRAM.read_text()]
     container = shopping.container(command=command, livenessProbe=PROBE, readinessProbe=PROBE)
@@ -106,7 +104,6 @@ def test_program_with_probes_never_runs_twice(shopping: Shop) -> None:
     assert {pod.restarts for pod in shopping.workload("probes").pods().values()} == {0}
 
 
-@pytest.mark.long
 @pytest.mark.needs_image.with_args(images.derived, PROGRAM.parent)
 def test_program_whose_command_is_given_never_runs_twice(shopping: Shop, extra_image: Image) -> None:
     container = shopping.container(image=extra_image.name)
@@ -114,7 +111,6 @@ def test_program_whose_command_is_given_never_runs_twice(shopping: Shop, extra_i
     guard_and_release(shopping, shopping.deployment("entrypoint", container), "--", "python3", "/worker.py")
 
 
-@pytest.mark.long
 def test_outage_options_reach_the_agents_and_the_chart_grants_their_permission(
     shopping: Shop, installed: Release, image: Image
 ) -> None:

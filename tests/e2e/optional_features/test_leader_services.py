@@ -21,6 +21,8 @@ from tests.support.cluster.route_history import endpoints, states
 from tests.support.paths import REPOSITORY
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.long
+
 SERVES_SHOP = True
 SECURITY = (
     "securityContext: {runAsNonRoot: true, runAsUser: 1000, allowPrivilegeEscalation: false, "
@@ -116,7 +118,6 @@ def exporter_first(orders: LedWorkload) -> Iterator[None]:
         replace(before)
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("exporter_first")
 def test_port_of_the_leader_service_is_asked_and_no_other(
     release: Release, orders: LedWorkload, faults: Faults
@@ -135,7 +136,6 @@ def test_deleted_pod_is_replaced(release: Release, orders: LedWorkload) -> None:
     assert _reason_after(release, leader) in (Reason.TERMINATING, Reason.DELETED)
 
 
-@pytest.mark.long
 def test_service_leads_on_while_the_leader_of_raft_changes(
     release: Release, orders: LedWorkload, faults: Faults
 ) -> None:
@@ -194,7 +194,6 @@ def stops_to_follow(orders: LedWorkload) -> Iterator[None]:
     orders.kubectl("annotate", "service", orders.leader_service, "raftq.io/follow-")
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("stops_to_follow")
 def test_holder_of_a_lease_is_followed(release: Release, orders: LedWorkload) -> None:
     first, second, *_ = sorted(orders.pods())
@@ -206,7 +205,6 @@ def test_holder_of_a_lease_is_followed(release: Release, orders: LedWorkload) ->
         eventually(lambda pod=pod: orders.wait_led() == pod, f"a route to {pod}")
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("stops_to_follow")
 def test_pod_that_answers_its_check_is_followed(release: Release, orders: LedWorkload) -> None:
     _follow(orders, "http:8080/primary")
@@ -216,7 +214,6 @@ def test_pod_that_answers_its_check_is_followed(release: Release, orders: LedWor
         orders.kubectl("exec", pod, "--", "rm", "/tmp/primary")
 
 
-@pytest.mark.long
 def test_example_fails_over(access: Access, image: Image, release: Release, shop: str) -> None:
     example = (REPOSITORY / "examples/leader_services/web.yaml").read_text()
     web = LedWorkload(access, shop, "web")
@@ -241,7 +238,6 @@ PROBLEMS = {
 }
 
 
-@pytest.mark.long
 def test_mistakes_are_named_with_what_to_do(release: Release, orders: LedWorkload) -> None:
     for name, (labels, spec, _) in PROBLEMS.items():
         metadata = {"name": f"{name}-leader", "labels": labels}
@@ -287,7 +283,6 @@ def _routed(orders: LedWorkload, service: str) -> list[str]:
     ]
 
 
-@pytest.mark.long
 def test_second_leader_service_leads_to_the_same_pod(release: Release, orders: LedWorkload) -> None:
     leader = json.loads(_raftq(release, "services", "move", "orders-leader", "--json"))["leader"]
     _create(orders, _leader_service("orders-public-leader", "orders"))
@@ -297,7 +292,6 @@ def test_second_leader_service_leads_to_the_same_pod(release: Release, orders: L
         orders.kubectl("delete", "service", "orders-public-leader")
 
 
-@pytest.mark.long
 def test_route_is_emptied_when_the_label_is_removed(orders: LedWorkload) -> None:
     _create(orders, _leader_service("former-leader", "orders"))
     try:
@@ -339,18 +333,15 @@ def _end(orders: LedWorkload, task: str, faults: Faults) -> None:
     )
 
 
-@pytest.mark.long
 def test_address_of_a_pod_that_has_ended_is_removed(orders: LedWorkload, task: str, faults: Faults) -> None:
     _end(orders, task, faults)
 
 
-@pytest.mark.long
 def test_address_is_removed_with_its_pod_although_the_definition_is_invalid(orders: LedWorkload, task: str) -> None:
     orders.kubectl("label", "--overwrite", "service", "task-leader", "raftq.io/leader-of=nobody")
     orders.kubectl("label", "pod", task, "app-")
 
 
-@pytest.mark.long
 def test_address_of_a_pod_that_has_ended_is_removed_although_the_definition_is_invalid(
     orders: LedWorkload, task: str, faults: Faults
 ) -> None:
@@ -392,14 +383,12 @@ def _lose_shared_node(release: Release, orders: LedWorkload, faults: Faults) -> 
 BY_SILENCE = (Reason.NODE_LOST, Reason.UNREACHABLE)
 
 
-@pytest.mark.long
 def test_lost_node_is_left_at_once_though_it_has_two_of_the_pods(
     release: Release, orders: LedWorkload, faults: Faults
 ) -> None:
     assert _lose_shared_node(release, orders, faults) in BY_SILENCE
 
 
-@pytest.mark.long
 def test_lost_node_is_left_at_once_soon_after_another_was_drained(
     release: Release, orders: LedWorkload, faults: Faults
 ) -> None:
@@ -418,7 +407,6 @@ def test_lost_node_is_left_at_once_soon_after_another_was_drained(
     assert between.total_seconds() < CALM_S
 
 
-@pytest.mark.long
 def test_lost_node_is_noticed_behind_a_policy_that_allows_only_the_port_of_the_program(
     release: Release, orders: LedWorkload, faults: Faults
 ) -> None:
@@ -426,7 +414,6 @@ def test_lost_node_is_noticed_behind_a_policy_that_allows_only_the_port_of_the_p
         assert _lose_shared_node(release, orders, faults) in BY_SILENCE
 
 
-@pytest.mark.long
 def test_pods_behind_a_firewall_are_hardly_asked(release: Release, orders: LedWorkload, faults: Faults) -> None:
     """Each dropped packet is an entry in the connection table of a node for two minutes."""
     leader = orders.wait_led()

@@ -10,6 +10,8 @@ from tests.support.cluster.leasing_workload import LEASE, LeasingWorkload, worke
 from tests.support.cluster.raftq_release import Release
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.long
+
 ENDLESS = "endless"
 """A Lease that lasts an hour, so that only a release lets another program take it during a test."""
 
@@ -50,7 +52,6 @@ def test_lease_of_a_killed_program_is_released(release: Release, endless: Leasin
     eventually(lambda: "Released" in endless.event_reasons(ENDLESS), "an event")
 
 
-@pytest.mark.long
 def test_lease_of_a_deleted_pod_is_released(release: Release, endless: LeasingWorkload) -> None:
     before = endless.wait_settled()
     endless.kubectl("delete", "pod", before.pod, "--wait=false")
@@ -58,7 +59,6 @@ def test_lease_of_a_deleted_pod_is_released(release: Release, endless: LeasingWo
     assert wait_last_end(release, ENDLESS, before.holder)["result"] == "released"
 
 
-@pytest.mark.long
 def test_lease_of_a_pod_deleted_by_force_runs_out(access: Access, image: Image, release: Release, shop: str) -> None:
     """Its program may still be running."""
     jobs = started(LeasingWorkload(access, shop, LEASE), worker(image))
