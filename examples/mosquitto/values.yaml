@@ -34,7 +34,8 @@ extraObjects:
         # Listen on all addresses. This broker stores nothing on disk, and asks for no password.
         listener 1883
         allow_anonymous true
-        # The next leader would lack retained messages, so this broker refuses them.
+        # The next leader would lack retained and queued messages, so this broker refuses them.
         retain_available false
+        max_qos 0
         # The readiness probe would fill the log with its connections.
         connection_messages false

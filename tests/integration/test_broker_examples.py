@@ -141,10 +141,10 @@ def mqtt_options(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[lis
         yield ["-h", HOST, "-p", str(port), *login]
 
 
-def first_message(options: list[str], live: str) -> str:
+def first_message(options: list[str], live: str, *of_subscriber: str) -> str:
     """Subscribe, publish the message `live`, and return the first message that arrives."""
     command = ["stdbuf", "-oL", "mosquitto_sub", *options, "-t", "news", "-C", "1", "-d", "-F", "message %p"]
-    with processes.Popen(command, stdout=PIPE, text=True) as subscriber:
+    with processes.Popen([*command, *of_subscriber], stdout=PIPE, text=True) as subscriber:
         assert subscriber.stdout
         next(line for line in subscriber.stdout if line.startswith("Subscribed"))
         assert run("mosquitto_pub", *options, "-t", "news", "-m", live).returncode == 0
@@ -154,18 +154,31 @@ def first_message(options: list[str], live: str) -> str:
 @MOSQUITTO.mark
 @pytest.mark.parametrize("version", ["mqttv311", "mqttv5"])
 class TestMosquitto:
-    def test_live_messages_arrive_at_each_qos(self, mqtt_options: list[str], version: str) -> None:
+    def test_live_messages_arrive_whatever_qos_the_subscriber_requests(
+        self, mqtt_options: list[str], version: str
+    ) -> None:
         for qos in "012":
-            assert first_message([*mqtt_options, "-V", version, "-q", qos], "live") == "live"
+            assert first_message([*mqtt_options, "-V", version], "live", "-q", qos) == "live"
+
+    def test_no_message_is_acknowledged_or_queued(self, mqtt_options: list[str], version: str) -> None:
+        options = [*mqtt_options, "-V", version]
+        session = "--disable-clean-session", "--id", "absent", "-q", "2"
+        assert run("mosquitto_sub", *options, *session, "-t", "news", "-E").returncode == 0
+        for qos in "012":
+            packets = run("mosquitto_pub", *options, "-t", "news", "-m", "queued", "-q", qos, "-d").stdout
+            assert "CONNACK (0)" in packets
+            assert "PUBACK" not in packets
+            assert "PUBREC" not in packets
+        assert first_message(options, "live", *session) == "live"
 
     def test_no_message_is_retained(self, mqtt_options: list[str], version: str) -> None:
         options = [*mqtt_options, "-V", version]
-        retained = run("mosquitto_pub", *options, "-t", "news", "-m", "retained", "-q", "1", "--retain")
-        # With MQTT 5, the broker announces its limit, and this client then omits the flag.
-        assert (retained.returncode == 0) == (version == "mqttv5")
+        packets = run("mosquitto_pub", *options, "-t", "news", "-m", "retained", "--retain", "-d").stdout
+        assert "sending PUBLISH" in packets
         assert first_message(options, "live") == "live"
 
-    def test_will_is_refused_only_if_it_is_retained(self, mqtt_options: list[str], version: str) -> None:
+    def test_will_is_refused_only_if_it_is_retained_or_has_a_qos(self, mqtt_options: list[str], version: str) -> None:
         command = "mosquitto_pub", *mqtt_options, "-V", version, "-t", "news", "-n", "--will-topic", "status"
         assert run(*command).returncode == 0
         assert run(*command, "--will-retain").returncode != 0
+        assert run(*command, "--will-qos", "1").returncode != 0

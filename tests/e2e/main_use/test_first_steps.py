@@ -305,7 +305,8 @@ def test_each_change_to_the_guides_mosquitto_takes_effect_with_the_same_command(
     with_password = command_of(GUIDE, "mosquitto_pub")
     show_service = command_of(EXPOSE, "get service")
     anonymous = with_password.partition(" -u ")[0]
-    large_message = with_password.replace("hello", "x" * 2000 + " -q 1")
+    # The broker acknowledges no message, so only a refused will makes the client fail.
+    large_message = f"{with_password} --will-topic status --will-payload {'x' * 2000}"
 
     def mosquitto(name: str) -> dict[str, Any]:
         values = documented_file(f"values.yaml, for {name}")
