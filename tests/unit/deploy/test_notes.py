@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.support.deploy.fake_cluster import fake_cluster
 from tests.support.deploy.rendered_chart import Deployment, Object, copy_with_notes
 
 LEADER = {"app.kubernetes.io/name": "raftq", "role": "leader"}
@@ -54,8 +55,9 @@ def test_notes_with_many_warnings_have_80_columns(deployment: Deployment, chart_
         leaderServices={"enabled": True},
         networkPolicy={"allowExternal": False},
         monitoring={"podMonitor": {"enabled": True}},
+        nofailover=[4],
     ).notes()
-    assert notes.count("WARNING") == 2
+    assert notes.count("WARNING") == 3
     assert [line for line in notes.splitlines() if len(line) > 80] == []
 
 
@@ -97,3 +99,41 @@ def test_notes_of_a_hardened_installation_promise_only_what_works(
     assert "singletons" in of_role
     assert "CLI" not in of_role
     assert "7400" not in notes  # the shared secret encrypts that port too
+
+
+def ineffective_preferences(notes: str) -> dict[str, str]:
+    return dict(re.findall(r"WARNING: (\w+) lists ([\d, ]+), but", " ".join(notes.split())))
+
+
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ({"nofailover": [2], "leaderPriority": {"0": 10, "01": 5}}, {}),
+        (
+            {"nofailover": [3], "leaderPriority": {"0": 1, "4": 1, "5": 1}},
+            {"nofailover": "3", "leaderPriority": "4, 5"},
+        ),
+        ({"nofailover": [2, "9"], "ordinalsStart": 5, "replicaCount": 5}, {"nofailover": "2"}),
+        ({"nofailover": [2], "leaderPriority": {"0": 1}, "replicaCount": 0}, {}),
+    ],
+    ids=["existing", "too high", "other ordinals", "stopped"],
+)
+def test_notes_warn_of_preferences_that_name_no_pod(
+    deployment: Deployment, chart_with_notes: Path, values: Object, expected: dict[str, str]
+) -> None:
+    assert ineffective_preferences(deployment.template(chart=chart_with_notes, **values).notes()) == expected
+
+
+def test_preferences_are_compared_with_the_pods_that_others_have_scaled(
+    deployment: Deployment, chart_with_notes: Path
+) -> None:
+    running = deployment.template(replicaCount=5).one("StatefulSet")
+    running["metadata"]["annotations"] = {
+        "meta.helm.sh/release-name": "raftq",
+        "meta.helm.sh/release-namespace": "here",
+    }
+    with fake_cluster(running) as cluster:
+        chart = deployment.template(
+            chart=chart_with_notes, cluster=cluster, externalScaling=True, leaderPriority={"4": 1, "5": 1}
+        )
+    assert ineffective_preferences(chart.notes()) == {"leaderPriority": "5"}
