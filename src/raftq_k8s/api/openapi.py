@@ -8,12 +8,11 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 
 from raftq_k8s.api import spec
-from raftq_k8s.api.agent import is_health_probe
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.field_docstrings import field_docstrings
 from raftq_k8s.api.http import DATA_ACCESS, OPERATIONS
+from raftq_k8s.api.plain_http import is_health_probe
 from raftq_k8s.api.spec import Json, Operation
-from raftq_k8s.api.tls import TLS_PATH
 
 
 def document(routes: Iterable[tuple[str, str]], *, version: str, needs_token: Callable[[Access], bool]) -> Json:
@@ -99,6 +98,7 @@ def _operation_object(path: str, operation: Operation, needs_token: bool) -> Jso
 def _common_problems(path: str, operation: Operation) -> dict[int, str]:
     problems = {
         400: "the request is malformed, or has too many headers",
+        403: spec.TLS_REQUIRED,
         431: "the request headers are too large",
         500: "an internal error occurred in the agent",
     }
@@ -106,8 +106,6 @@ def _common_problems(path: str, operation: Operation) -> dict[int, str]:
         problems[400] = "the request is malformed, has an unknown or repeated query parameter, or has too many headers"
     if not is_health_probe(path):
         problems[429] = spec.LIMIT_REACHED
-        if path != TLS_PATH:
-            problems[403] = spec.TLS_REQUIRED
     if operation.access is not Access.PROBE:
         problems |= {
             401: "the request has no bearer token",

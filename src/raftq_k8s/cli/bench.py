@@ -14,6 +14,7 @@ import socket
 import ssl
 import time
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import cycle
 from pathlib import Path
 from typing import Annotated, Literal, NamedTuple, get_args
@@ -24,12 +25,14 @@ from rich.console import Group
 from rich.table import Table
 from rich.text import Text
 
-from raftq_k8s.cli.common.client_options import AsJson, CaFile, TokenFile, find_access, find_token
+from raftq_k8s.cli.common.client_options import AsJson, CaFile, TokenFile, find_access, find_token, run_work
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
-from raftq_k8s.client import TokenUnreadable
+from raftq_k8s.client import Client, TokenUnreadable
+from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.tls import ServerTrust, describe_certificate_error
-from raftq_k8s.util.agent_address import parse_address, uses_tls
+from raftq_k8s.util.agent_address import TLS_PATH, parse_address, uses_tls
 from raftq_k8s.util.connection_errors import HANDSHAKE_FAILED
+from raftq_k8s.util.host_port import join_address
 
 Workload = Literal["puts", "gets"]
 
@@ -39,6 +42,7 @@ VALUE = "v" * 254
 _FILL_CLIENTS = 16
 _FILL_TIMEOUT_S = 60.0
 _WARM_UP_S = 1.0
+_CHECK_TIMEOUT_S = 2.0
 
 commands = typer.Typer()
 
@@ -77,8 +81,8 @@ class Load(msgspec.Struct):
 
 @commands.command(
     rich_help_panel=Panel.OPTIONAL,
-    epilog="Puts and gets:  [bold]raftq bench --server http://raftq-leader:7480[/]\n\n"
-    "Only puts:      [bold]raftq bench puts --clients 64 --seconds 10 --server http://raftq-leader:7480[/]",
+    epilog="Puts and gets:  [bold]raftq bench --server https://raftq-leader:7480[/]\n\n"
+    "Only puts:      [bold]raftq bench puts --clients 64 --seconds 10 --server https://raftq-leader:7480[/]",
 )
 def bench(
     # Ignore RAFTQ_SERVER, so that a cluster that is configured for other commands is never put under load by accident.
@@ -107,10 +111,21 @@ def bench(
         raise typer.BadParameter(f"{unknown[0]!r} is not one of puts, gets")
     counts = _client_counts(clients)
     try:
-        authorization = find_token(token_file, None).headers().get("Authorization", "")
+        token = find_token(token_file, None)
+        authorization = token.headers().get("Authorization", "")
     except TokenUnreadable as error:
         raise typer.BadParameter(str(error), param_hint="'--token-file'") from error
-    raise typer.Exit(_run(_server(server, authorization, ca_file), wanted, counts, seconds, json))
+    target = _server(server, authorization, ca_file)
+    if target.tls is None and authorization:
+        client = Client(f"http://{join_address(target.host, target.port)}", token=token, timeout_s=_CHECK_TIMEOUT_S)
+        if code := run_work(client, partial(_check_plain_token, client)):
+            raise typer.Exit(code)
+    raise typer.Exit(_run(target, wanted, counts, seconds, json))
+
+
+async def _check_plain_token(client: Client) -> None:
+    """Raise `ClientError` if the agent would refuse the token. Unlike the benchmark's requests, a client asks first."""
+    await client.send(HttpRequest("GET", TLS_PATH))
 
 
 def _client_counts(text: str) -> tuple[int, ...]:

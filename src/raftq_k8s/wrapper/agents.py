@@ -3,7 +3,6 @@
 `wrapper/agent_choice.py` decides which address to use and which responses to accept, and this module does the I/O.
 """
 
-import contextlib
 import json
 import socket
 from collections.abc import Callable, Mapping, Sequence
@@ -11,12 +10,16 @@ from typing import Any, NamedTuple
 
 from raftq_k8s.util.agent_address import (
     GATEWAY_ERRORS,
+    PLACEHOLDER,
     PROBLEM_PREFIX,
     RELEASE,
     SET_TOKEN,
+    TLS_PATH,
     TLS_REQUIRED,
     USE_HTTPS,
+    allows_plain_token,
     describe_other_server,
+    has_api_token,
     parse_address,
 )
 from raftq_k8s.util.boottime import boottime
@@ -62,6 +65,14 @@ class ElectionRequestRefused(Exception):
         super().__init__(reason)
         self.status = status
         self.retry_after_ms = retry_after_ms
+
+
+def _decode(response: Response) -> dict[str, Any]:
+    """Return the JSON object in a response, or an empty one if there is none."""
+    try:
+        return dict(json.loads(response.body))
+    except ValueError, TypeError:
+        return {}
 
 
 def _describe_refusal(answer: Mapping[str, Any], status: int, remedies: Remedies) -> str:
@@ -140,6 +151,8 @@ class AgentsClient:
 
         Each has the IP address to which it leads.
         """
+        self._plain_servers: set[Address] = set()
+        """The addresses that have agreed to take the API token in plain text."""
         self._action = ""
         self._tls_failure: AgentUnavailable | None = None
         """The latest failure of TLS in this round, unless an agent has responded since."""
@@ -185,15 +198,30 @@ class AgentsClient:
             self.search()
         host, _ = self._choice.address
         try:
+            if self._tls is None and self._choice.address not in self._plain_servers and has_api_token(headers):
+                self._ask_before_sending_token(urgent)
             self._connection = self._connection or self._connect(urgent)
             is_resolved = self._names.resolves_to(host, self._ip_address)
             if (cluster := self._choice.begin_request(is_resolved=is_resolved)) is not None:
                 headers[CLUSTER_HEADER] = cluster
             path = f"/v1/elections/{self._election}/{request.action}"
             self._connection.send("POST", path, headers, json.dumps(request.body))
-        except (OSError, UnicodeError) as error:
+        except (OSError, UnicodeError, MalformedResponse) as error:
             raise self._broken(error) from error
         return self._connection.socket
+
+    def _ask_before_sending_token(self, urgent: bool) -> None:
+        """Raise an error if the agent would refuse the API token in plain text. This blocks as a TLS handshake does."""
+        self._connection = self._connection or self._connect(urgent)
+        self._connection.send("GET", TLS_PATH, PLACEHOLDER, "")
+        response = self._connection.receive()
+        if not allows_plain_token(response.status, response.body):
+            if (answer := _decode(response)).get("type") == TLS_REQUIRED:
+                raise self._refused(answer, response)
+            raise self._unavailable(_describe_other_response(response, self._other_server))
+        self._plain_servers.add(self._choice.address)
+        if response.closes:
+            self.drop()
 
     def _connect(self, urgent: bool) -> AgentConnection:
         address = self._choice.address
@@ -238,9 +266,7 @@ class AgentsClient:
         self._tls_failure = None
         if response.closes:
             self.drop()
-        answer: dict[str, Any] = {}
-        with contextlib.suppress(ValueError, TypeError):
-            answer = dict(json.loads(response.body))
+        answer = _decode(response)
         is_problem = str(answer.get("type")).startswith(PROBLEM_PREFIX)
         if "members" not in answer and (response.status == 200 or not is_problem):
             raise self._unavailable(_describe_other_response(response, self._other_server))
@@ -300,6 +326,7 @@ class AgentsClient:
         However, a standby for which there is no room stays with its agent, because asking the others only adds load.
         """
         reason = _describe_refusal(answer, response.status, self._remedies)
+        self._plain_servers.discard(self._choice.address)  # the agent may have begun to require TLS
         if self._action == "join" and response.status in _NO_ROOM:
             self.drop()
             self._choice.restart_round()

@@ -21,7 +21,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import NoReturn
 
-from raftq_k8s.util.agent_address import parse_address, split_addresses, uses_tls
+from raftq_k8s.util.agent_address import parse_address, split_addresses, uses_tls, with_scheme
 from raftq_k8s.util.nonblocking_output import print_unless_full
 from raftq_k8s.util.run_options import RUN_OPTIONS
 from raftq_k8s.util.text_input import suggest, trim
@@ -176,6 +176,7 @@ def _candidate_command(own: list[str]) -> list[str]:
     try:
         for each in servers:
             parse_address(each)
+        servers = [with_scheme(each, has_ca=bool(trim(options.ca_file))) for each in servers]
         uses_tls(servers)
     except ValueError as error:
         parser.error(f"--server: {error}")
@@ -284,7 +285,7 @@ def _sidecar_client_command(own: list[str]) -> list[str]:
         *_INTERPRETER,
         "-m",
         "raftq_k8s.wrapper.sidecar_client",
-        options.server,
+        with_scheme(options.server, has_ca=bool(trim(options.ca_file))),
         options.token_file,
         trim(options.ca_file),
     ]
@@ -415,6 +416,6 @@ options that require --election:
       its liveness or readiness probe allow more time.
 
 examples:
-  raftq run --election jobs --server http://raftq.raftq:7480 -- ./worker
+  raftq run --election jobs --server https://raftq.raftq:7480 -- ./worker
   raftq run --name raftq-0 --service raftq-headless -- python3 worker.py
   raftq run --server http://127.0.0.1:7480 -- python3 worker.py"""

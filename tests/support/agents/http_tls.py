@@ -34,7 +34,7 @@ class HttpCertificate:
         return (
             *("--http-tls-cert", str(self.certificate), "--http-tls-key", str(self.key)),
             *("--http-tls-ca", str(self.ca), "--http-tls-server-name", SERVER_NAME),
-            *("--http-tls-only", "on" if only else "off"),
+            *(("--http-tls-only", "on") if only else ()),
         )
 
     def load(self, **options):

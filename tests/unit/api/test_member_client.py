@@ -22,7 +22,7 @@ from tests.support.api.features import api_with_features
 from tests.support.api.scripted_server import ScriptedServer, json_reply
 from tests.support.raft.transport_nodes import ChangingResolver
 
-STEPS = ("off", "enabled", "only")
+STEPS = ("off", "enabled", "default", "only")
 ROLLOUT = [*((step, step) for step in STEPS), *pairwise(STEPS), *pairwise(reversed(STEPS))]
 
 
@@ -46,7 +46,7 @@ def hardened(tmp_path):
 
 
 def tls_at(step, certificate):
-    return None if step == "off" else certificate.load(only=step == "only")
+    return None if step == "off" else certificate.load(only=None if step == "default" else step == "only")
 
 
 @contextlib.asynccontextmanager
@@ -98,7 +98,7 @@ async def test_failed_verification_is_not_followed_by_plain_http(certificate, tm
         assert not api.requests.counts
 
 
-@pytest.mark.parametrize(("own", "needs_tls"), [("only", False), ("enabled", True)])
+@pytest.mark.parametrize(("own", "needs_tls"), [("only", False), ("default", False), ("enabled", True)])
 async def test_plain_http_is_not_used_with_tls_only_or_with_a_token_that_needs_tls(certificate, own, needs_tls):
     async with agent(None) as (api, address), MemberClient(tls_at(own, certificate), None) as client:
         with pytest.raises(MemberWithoutTls):

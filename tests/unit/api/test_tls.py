@@ -28,7 +28,7 @@ def certificate(tmp_path):
 
 @pytest.fixture
 def only():
-    return False
+    return None
 
 
 @pytest.fixture
@@ -184,7 +184,8 @@ async def test_tls_only_serves_nothing_but_probes_and_its_description_in_plain_h
     }
     async with http.get("/v1/tls") as response:
         expected = {"enabled": True, "only": True, "server_name": SERVER_NAME, "ca": certificate.ca.read_text()}
-        assert await response.json() == expected | {"self_signed": False, "common_name_only": False}
+        expected |= {"self_signed": False, "common_name_only": False, "accepts_plain_tokens": False}
+        assert await response.json() == expected
     async with http.get(f"https://localhost:{api.port}/v1/status", ssl=certificate.client_context()) as response:
         assert response.status == 200
 
@@ -194,7 +195,7 @@ async def test_agent_without_a_certificate_says_so(raftq):
     await api.start()
     async with ClientSession() as http, http.get(f"http://127.0.0.1:{api.port}/v1/tls") as response:
         expected = {"enabled": False, "only": False, "server_name": None, "ca": None, "self_signed": False}
-        assert await response.json() == expected | {"common_name_only": False}
+        assert await response.json() == expected | {"common_name_only": False, "accepts_plain_tokens": True}
     await api.close()
 
 
