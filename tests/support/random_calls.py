@@ -27,6 +27,7 @@ def random_order(rng):
 
 def listed(model, prefix="", limit=None, order=None, after=None):
     """Return the items of a listing of a dictionary. This shares no code with the product."""
+    after = after or None
     keys = [key for key in model if key.startswith(prefix)]
     if order is not None:
         keys = sorted({*keys, after} - {None}, key=str.encode, reverse=order == "-name")

@@ -5,6 +5,7 @@ from itertools import chain
 
 import pytest
 
+from raftq_k8s.client.listings import request_for
 from raftq_k8s.state import cow_map, listings
 from raftq_k8s.state.cow_map import MAX_PACKED_BYTES, CowMap, FrozenMap
 from raftq_k8s.state.listings import Listing
@@ -48,6 +49,13 @@ def test_random_listings_match_a_sorted_dict(monkeypatch, seed):
         found = chain.from_iterable(Listing(*fields).search(keys))
         assert [(key, (value, revision)) for key, value, revision in found] == expected, fields
         assert Listing(*fields).select(model) == [key for key, _ in expected], fields
+
+
+@pytest.mark.parametrize(("order", "first"), [(None, "a/000000"), ("name", "a/000000"), ("-name", "a/000002")])
+def test_empty_after_gives_the_first_page(order, first):
+    listing = Listing("a/", 1, order, "")
+    assert [key for key, _, _ in chain.from_iterable(listing.search(numbered(3)))] == [first]
+    assert "after" not in request_for(listing, "local").query  # so the agent's version does not matter
 
 
 @pytest.mark.parametrize("limit", [50, None])
