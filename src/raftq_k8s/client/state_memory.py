@@ -10,6 +10,7 @@ from typing import Any
 from raftq_k8s.client import errors
 from raftq_k8s.client.models import KeyValues, Value
 from raftq_k8s.client.sessions import Condition, Delete, Put, encode_transaction, prefixes_to_send
+from raftq_k8s.client.values import encode_for_write
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state import commands
 from raftq_k8s.state.document import Document
@@ -30,7 +31,7 @@ class MemoryStore:
         self._document = Document()
         self._indexes = map(Index, count(1))
         self._lock = threading.Lock()
-        self._apply(commands.ReplaceDocument(validate_document(encode_value(dict(initial)))))
+        self._apply(commands.ReplaceDocument(validate_document(encode_for_write(dict(initial)))))
 
     def connections(self) -> AbstractAsyncContextManager[object]:
         return nullcontext()

@@ -26,6 +26,7 @@ WRITES = {
     "Put": lambda writer, value: writer.transact([Put("a", value)]),
     "Patch": lambda writer, value: writer.transact([Patch({"a": value})]),
     "Replace": lambda writer, value: writer.transact([Replace(value)]),
+    "dictionary": lambda writer, value: writer.transact([{"put": "a", "value": value}]),
 }
 
 
@@ -45,8 +46,9 @@ async def assert_refused(write, value, error, remedy):
 
 @pytest.mark.parametrize("write", PATCHES.values(), ids=PATCHES)
 async def test_patch_that_is_not_an_object_is_not_sent(write):
-    for patch in None, [], [{"op": "remove", "path": "/a"}], 0, False, "", "{}", b"{}", msgspec.Raw(b" null"):
+    for patch in None, [], [{"op": "remove", "path": "/a"}], 0, False, "", "{}", msgspec.Raw(b" null"):
         await assert_refused(write, patch, ValueError, "replace")
+    await assert_refused(write, b"{}", TypeError, r"msgspec\.Raw|replace")
 
 
 @pytest.mark.parametrize("write", PATCHES.values(), ids=PATCHES)
@@ -73,10 +75,23 @@ async def test_dictionary_with_colliding_keys_is_not_sent(write):
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
-async def test_dictionary_with_distinct_integer_keys_is_sent(write):
+async def test_value_that_would_come_back_unequal_is_not_sent(write):
+    await assert_refused(write, {"7": 1, 8: 1}, TypeError, r"str\(key\)")
+    await assert_refused(write, {"seats": [(3, "A")]}, TypeError, r"\['seats'\]\[0\].*list\(value\)")
+
+
+@pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
+async def test_dataclass_is_sent(write):
     async with ScriptedServer(DONE) as server:
-        await write(Client(server.url).session(), {"7": 1, 8: 1})
-    assert b'{"7":1,"8":1}' in server.received[-1].body
+        await write(Client(server.url).session(), Settings())
+    assert b'{"colour":"blue"}' in server.received[-1].body
+
+
+async def test_value_that_was_changed_after_its_operation_was_created_is_checked():
+    seats = []
+    operation = Put("seats", seats)
+    seats.append((3, "A"))
+    await assert_refused(lambda writer, operation: writer.transact([operation]), operation, TypeError, r"list\(value\)")
 
 
 @pytest.mark.parametrize(

@@ -249,9 +249,11 @@ async def test_change_of_a_listed_value_needs_a_put():
 )
 async def test_value_comes_back_with_its_type(value, kind):
     async def function(data):
+        await data.get("a", type=kind)
+        data.put("a", value)
         return await data.get("a", type=kind), await data.keys(type=kind)
 
-    assert await state_with({"a": value}).run(function) == (value, {"a": value})
+    assert await state_with().run(function) == (value, {"a": value})
 
 
 async def test_value_of_another_type_names_its_key():
@@ -294,23 +296,98 @@ async def test_changed_default_still_needs_a_put_after_a_read_without_a_default(
         await state_with().run(function)
 
 
-async def test_integer_keys_add_up_with_a_type_and_are_refused_without_one_as_soon_as_they_collide():
+async def test_integer_keys_add_up_with_a_type_and_are_refused_without_one():
     async def add(data, **options):
         totals = await data.get("totals", {}, **options)
         totals[7] = totals.get(7, 0) + 1
         data.put("totals", totals)
 
     state = state_with()
-    await state.run(add)
-    with pytest.raises(ValueError, match="type="):
+    with pytest.raises(TypeError, match="type="):
         await state.run(add)
+    await state.run(add, type=dict[int, int])
     await state.run(add, type=dict[int, int])
     assert await state.run(StateData.get, "totals") == {"7": 2}
 
 
-def test_initial_document_with_colliding_keys_is_refused():
+async def test_type_applies_only_to_the_key_or_the_prefix_that_the_same_call_has_read():
+    async def put(data, key, *, reads=True):
+        if reads:
+            await data.get("owner", type=UUID)
+            await data.keys("guest/", type=UUID)
+        data.put(key, UUID(int=7))
+
+    state = state_with()
+    await state.run(put, "owner")
+    await state.run(put, "guest/new")
+    calls = state.run(put, "owner"), state.run(put, "owner", reads=False), state.run(put, "owners")
+    assert list(map(type, await asyncio.gather(*calls, return_exceptions=True))) == [type(None), TypeError, TypeError]
+
+
+def test_initial_document_that_would_come_back_unequal_is_refused():
+    with pytest.raises(TypeError, match=r"\['totals'\]"):
+        State.in_memory({"totals": {7: 1}})
     with pytest.raises(ValueError, match="'7'"):
         State.in_memory({"totals": {7: 1, "7": 1}})
+
+
+# ------------------------------------------------------------------------------------------------- changes after a put
+
+
+@pytest.mark.parametrize(
+    ("make", "change"),
+    [
+        (list, lambda cart: cart.append("tea")),
+        (list, lambda cart: cart.append(object())),
+        (list, lambda cart: cart.append(cart)),
+        (lambda: {"items": [[]]}, lambda cart: cart["items"][0].append("tea")),
+        (lambda: {"paid": 1}, lambda cart: cart.update(paid=True)),
+        (Incomparable, lambda account: setattr(account, "balance", 1)),
+    ],
+)
+async def test_change_after_a_put_fails_the_call(make, change):
+    async def function(data):
+        value = make()
+        data.put("cart", value)
+        change(value)
+
+    state = state_with()
+    with pytest.raises(RuntimeError, match=r"'cart'.*after data\.put"):
+        await state.run(function)
+    assert await state.run(StateData.keys) == {}
+
+
+async def test_change_after_a_put_is_not_hidden_by_an_update_that_lacks_it():
+    async def function(data):
+        cart = []
+        data.put("cart", cart)
+        cart.append("tea")
+        data.put("cart", [*await data.get("cart"), "milk"])
+
+    with pytest.raises(RuntimeError, match=r"after data\.put"):
+        await state_with().run(function)
+
+
+async def test_object_may_change_if_it_is_put_again_or_its_key_is_overwritten_or_deleted():
+    async def function(data):
+        job = {}
+        for number in range(2):
+            job["n"] = number
+            data.put(f"job/{number}", job)
+        for key in "again", "overwritten", "deleted":
+            cart = []
+            data.put(key, cart)
+            cart.append("tea")
+            if key == "overwritten":
+                data.put(key, sorted(cart))
+            else:
+                await data.get(key)
+                data.put(key, cart) if key == "again" else data.delete(key)
+
+    state = state_with()
+    await state.run(function)
+    stored = await state.run(StateData.keys)
+    assert stored == {"job/0": {"n": 0}, "job/1": {"n": 1}, "again": ["tea"], "overwritten": ["tea"]}
 
 
 # ----------------------------------------------------------------------------------------------------------- conflicts
