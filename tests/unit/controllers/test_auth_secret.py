@@ -24,6 +24,7 @@ from tests.support.kube.overload import Overload
 from tests.support.paths import REPOSITORY
 
 NAME = "raftq-auth"
+SHARED = "sixteen-characters"
 LONG = 3600.0
 FAST = AuthTimings(retry=0.005, poll=0.005, write_back=LONG, joint_start=LONG, check=0.01, rare_check=0.02)
 
@@ -116,15 +117,15 @@ async def test_copies_are_for_owner_and_group_alone(member: Member) -> None:
 
 
 async def test_mounted_values_need_no_request(api: FakeKubeApi, member: Member) -> None:
-    member.mounted(secret="s", token="t")
-    assert await member.obtain() == {"secret": "s", "token": "t"}
+    member.mounted(secret=SHARED, token="t")
+    assert await member.obtain() == {"secret": SHARED, "token": "t"}
     assert api.requests == []
 
 
 async def test_member_with_copies_starts_without_the_api(api: FakeKubeApi, member: Member) -> None:
     api.refuse = lambda request: 503
-    member.copy(secret="s", token="t")
-    assert await member.obtain() == {"secret": "s", "token": "t"}
+    member.copy(secret=SHARED, token="t")
+    assert await member.obtain() == {"secret": SHARED, "token": "t"}
 
 
 async def test_blank_member_waits_for_the_api(api: FakeKubeApi, member: Member) -> None:
@@ -137,15 +138,15 @@ async def test_blank_member_waits_for_the_api(api: FakeKubeApi, member: Member) 
 
 
 async def test_emptied_secret_gets_the_copied_values(api: FakeKubeApi, member: Member) -> None:
-    member.copy(secret="s", token="t")
+    member.copy(secret=SHARED, token="t")
     await member.obtain()
-    assert written(api) == {"secret": "s", "token": "t"}
+    assert written(api) == {"secret": SHARED, "token": "t"}
 
 
 async def test_only_the_missing_value_is_written(api: FakeKubeApi, member: Member) -> None:
     api.create_secret(NAME, token="chosen by a person")
-    member.copy(secret="s", token="t")
-    assert await member.obtain() == written(api) == {"secret": "s", "token": "chosen by a person"}
+    member.copy(secret=SHARED, token="t")
+    assert await member.obtain() == written(api) == {"secret": SHARED, "token": "chosen by a person"}
 
 
 async def test_blank_member_leaves_an_emptied_secret_to_members_with_copies(
@@ -153,12 +154,12 @@ async def test_blank_member_leaves_an_emptied_secret_to_members_with_copies(
 ) -> None:
     api.create("raftq-1", term=7)
     blank, old, _ = members
-    old.copy(secret="s", token="t")
+    old.copy(secret=SHARED, token="t")
     task = asyncio.create_task(blank.obtain())
     await api.until(lambda: len(api.requests) > 4)
     assert written(api) == {}
     with old.running():
-        assert await task == {"secret": "s", "token": "t"}
+        assert await task == {"secret": SHARED, "token": "t"}
 
 
 async def test_values_are_generated_if_nobody_writes_them_back_in_time(api: FakeKubeApi, tmp_path: Path) -> None:
@@ -187,12 +188,12 @@ async def test_database_without_copies_leaves_an_emptied_secret_to_members_with_
         api.create("raftq-1", term=7)
     without, old, _ = members
     (without.data / DATABASE_FILE).touch()
-    old.copy(secret="s", token="t")
+    old.copy(secret=SHARED, token="t")
     task = asyncio.create_task(without.obtain())
     await api.until(lambda: len(api.requests) > 4 or task.done())
     assert written(api) == {}
     await old.obtain()
-    assert await task == {"secret": "s", "token": "t"}
+    assert await task == {"secret": SHARED, "token": "t"}
 
 
 async def test_short_wait_applies_only_if_no_cluster_is_running(api: FakeKubeApi, tmp_path: Path) -> None:
@@ -208,23 +209,23 @@ async def test_short_wait_applies_only_if_no_cluster_is_running(api: FakeKubeApi
 
 
 async def test_replaced_values_are_copied_while_the_agent_runs(api: FakeKubeApi, member: Member) -> None:
-    member.mounted(secret="s", token="t")
+    member.mounted(secret=SHARED, token="t")
     await member.obtain()
     with member.running():
         member.mounted(token="t\nnew")
-        await api.until(lambda: member.copies() == {"secret": "s", "token": "t\nnew"})
+        await api.until(lambda: member.copies() == {"secret": SHARED, "token": "t\nnew"})
     assert api.requests == []
 
 
 async def test_running_agent_refills_an_emptied_secret(api: FakeKubeApi, member: Member) -> None:
-    member.mounted(secret="s", token="t")
+    member.mounted(secret=SHARED, token="t")
     await member.obtain()
     with member.running():
         member.mounted(token="new")
         await api.until(lambda: member.copies()["token"] == "new")
         for file in member.mount.iterdir():
             file.unlink()
-        await api.until(lambda: written(api) == {"secret": "s", "token": "new"})
+        await api.until(lambda: written(api) == {"secret": SHARED, "token": "new"})
 
 
 async def test_failed_refill_is_logged_once_although_the_mount_is_read_in_between(
@@ -272,13 +273,13 @@ async def test_tokens_are_enabled_in_a_running_cluster_without_waiting(
     api: FakeKubeApi, members: list[Member], is_emptied: bool
 ) -> None:
     api.create("raftq-1", term=7)
-    api.create_secret(NAME, **({} if is_emptied else {"secret": "s", "token": "t"}))
+    api.create_secret(NAME, **({} if is_emptied else {"secret": SHARED, "token": "t"}))
     for member in members:
-        member.copy(secret="s", token="t")
+        member.copy(secret=SHARED, token="t")
         member.use_tokens()
     copies = await asyncio.wait_for(asyncio.gather(*(each.obtain() for each in members)), timeouts.CONDITION_S)
     assert copies == 3 * [written(api)]
-    assert (written(api)["secret"], written(api)["token"], len(set(written(api).values()))) == ("s", "t", 4)
+    assert (written(api)["secret"], written(api)["token"], len(set(written(api).values()))) == (SHARED, "t", 4)
 
 
 async def test_emptied_secret_gets_the_same_admin_and_metrics_tokens(api: FakeKubeApi, members: list[Member]) -> None:
@@ -297,9 +298,9 @@ async def test_emptied_secret_gets_the_same_admin_and_metrics_tokens(api: FakeKu
 
 async def test_agent_that_does_not_use_the_tokens_leaves_them_alone(api: FakeKubeApi, member: Member) -> None:
     """This happens during the rollout that enables them, and after a rollback."""
-    values = {"secret": "s", "token": "t", "admin-token": "a", "metrics-token": "m"}
+    values = {"secret": SHARED, "token": "t", "admin-token": "a", "metrics-token": "m"}
     api.create_secret(NAME, **values)
-    assert await member.obtain() == {"secret": "s", "token": "t"}
+    assert await member.obtain() == {"secret": SHARED, "token": "t"}
     assert written(api) == values
 
 
@@ -307,9 +308,9 @@ async def test_agent_that_does_not_use_the_tokens_leaves_them_alone(api: FakeKub
 async def test_requested_check_reads_once_and_keeps_values_that_are_newer_than_the_mount(
     api: FakeKubeApi, member: Member, status: int | None
 ) -> None:
-    member.mounted(secret="s", token="t")
+    member.mounted(secret=SHARED, token="t")
     await member.obtain()
-    api.create_secret(NAME, secret="s", token="new")
+    api.create_secret(NAME, secret=SHARED, token="new")
     api.refuse = lambda request: status
     member.secret.request_check()
     with member.running():
@@ -318,12 +319,12 @@ async def test_requested_check_reads_once_and_keeps_values_that_are_newer_than_t
 
 
 async def test_requested_check_is_repeated_after_a_transient_failure(api: FakeKubeApi, member: Member) -> None:
-    member.mounted(secret="s", token="t")
+    member.mounted(secret=SHARED, token="t")
     await member.obtain()
     api.refuse = lambda request: None if member.secret.metrics.errors else 500
     member.secret.request_check()
     with member.running():
-        await api.until(lambda: written(api) == {"secret": "s", "token": "t"})
+        await api.until(lambda: written(api) == {"secret": SHARED, "token": "t"})
 
 
 def files(directory: Path) -> dict[str, str]:
@@ -338,9 +339,9 @@ async def run_briefly(api: FakeKubeApi, member: Member) -> None:
 
 async def test_nothing_is_copied_to_the_volume_if_the_copies_belong_elsewhere(api: FakeKubeApi, member: Member) -> None:
     memory = member.move_copies()
-    member.mounted(secret="s", token="t")
+    member.mounted(secret=SHARED, token="t")
     await run_briefly(api, member)
-    assert (files(memory), files(member.data), api.requests) == ({"secret": "s", "token": "t"}, {}, [])
+    assert (files(memory), files(member.data), api.requests) == ({"secret": SHARED, "token": "t"}, {}, [])
 
 
 @pytest.mark.parametrize(
@@ -351,12 +352,12 @@ async def test_nothing_is_copied_to_the_volume_if_the_copies_belong_elsewhere(ap
 async def test_old_copies_are_deleted_if_the_secret_holds_their_values(
     api: FakeKubeApi, member: Member, old: str, current: str
 ) -> None:
-    api.create_secret(NAME, **{"secret": "s", "token": current, "admin-token": "unused"})
-    member.mounted(secret="s", token=current)
-    member.copy(**{"secret": "s", "token": old, "token.new": old, "admin-token": "unused"})
+    api.create_secret(NAME, **{"secret": SHARED, "token": current, "admin-token": "unused"})
+    member.mounted(secret=SHARED, token=current)
+    member.copy(**{"secret": SHARED, "token": old, "token.new": old, "admin-token": "unused"})
     memory = member.move_copies()
     await run_briefly(api, member)
-    assert (files(memory), files(member.data)) == ({"secret": "s", "token": current}, {})
+    assert (files(memory), files(member.data)) == ({"secret": SHARED, "token": current}, {})
     assert len(api.requests) == 1
 
 
@@ -365,22 +366,22 @@ async def test_old_copies_stay_while_only_the_mount_shows_their_values(
     api: FakeKubeApi, member: Member, status: int | None
 ) -> None:
     api.refuse = lambda request: status
-    member.mounted(secret="s", token="t")
-    member.copy(secret="s", token="t")
+    member.mounted(secret=SHARED, token="t")
+    member.copy(secret=SHARED, token="t")
     member.move_copies()
     await run_briefly(api, member)
-    assert files(member.data) == {"secret": "s", "token": "t"}
+    assert files(member.data) == {"secret": SHARED, "token": "t"}
     api.refuse = lambda request: None
-    api.create_secret(NAME, secret="s", token="t")
+    api.create_secret(NAME, secret=SHARED, token="t")
     with member.running():
         await api.until(lambda: not any(member.data.iterdir()))
 
 
 async def test_old_copies_refill_an_emptied_secret(api: FakeKubeApi, member: Member) -> None:
-    member.copy(secret="s", token="t")
+    member.copy(secret=SHARED, token="t")
     memory = member.move_copies()
     await member.obtain()
-    assert written(api) == files(memory) == {"secret": "s", "token": "t"}
+    assert written(api) == files(memory) == {"secret": SHARED, "token": "t"}
 
 
 @pytest.mark.parametrize("is_on_volume", [True, False], ids=["first pod with the setting", "restarted container"])
@@ -390,21 +391,21 @@ async def test_copies_in_either_place_start_the_agent_without_the_api(
     api.refuse = lambda request: 503
     memory = member.move_copies()
     for key in ("secret", "token"):
-        ((member.data if is_on_volume else memory) / f"raftq.{key}").write_text(key)
+        ((member.data if is_on_volume else memory) / f"raftq.{key}").write_text(SHARED)
     await asyncio.wait_for(member.obtain(), timeouts.CONDITION_S)
-    assert files(memory) == {"secret": "secret", "token": "token"}
+    assert files(memory) == {"secret": SHARED, "token": SHARED}
 
 
 async def test_newer_copy_takes_precedence_over_the_old_one(api: FakeKubeApi, member: Member) -> None:
-    member.copy(secret="s", token="revoked")
+    member.copy(secret=SHARED, token="revoked")
     (member.move_copies() / "raftq.token").write_text("t")
     await member.obtain()
-    assert written(api) == {"secret": "s", "token": "t"}
+    assert written(api) == {"secret": SHARED, "token": "t"}
 
 
 async def test_old_copy_with_another_value_is_kept_but_never_restored(api: FakeKubeApi, member: Member) -> None:
-    api.create_secret(NAME, secret="s", token="t")
-    member.copy(secret="s", token="revoked")
+    api.create_secret(NAME, secret=SHARED, token="t")
+    member.copy(secret=SHARED, token="revoked")
     member.move_copies()
     await member.obtain()
     with member.running():
@@ -417,12 +418,12 @@ async def test_old_copy_with_another_value_is_kept_but_never_restored(api: FakeK
 
 
 async def test_another_path_to_the_data_directory_keeps_the_copies(api: FakeKubeApi, member: Member) -> None:
-    api.create_secret(NAME, secret="s", token="t")
-    member.mounted(secret="s", token="t")
+    api.create_secret(NAME, secret=SHARED, token="t")
+    member.mounted(secret=SHARED, token="t")
     (member.data.parent / "link").symlink_to(member.data)
     member.move_copies("link")
     await run_briefly(api, member)
-    assert files(member.data) == {"secret": "s", "token": "t"}
+    assert files(member.data) == {"secret": SHARED, "token": "t"}
 
 
 async def test_members_that_all_lost_their_copies_agree_on_new_values(api: FakeKubeApi, tmp_path: Path) -> None:

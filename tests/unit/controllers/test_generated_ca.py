@@ -31,9 +31,10 @@ from tests.support.kube.logged import logged
 
 SECRET = "raftq-auth"
 NAME = "raftq.test.svc"
+SHARED = "sixteen-characters"
 LONG = 3600.0
 FAST = AuthTimings(retry=0.005, poll=0.005, write_back=LONG, joint_start=LONG, check=0.01, rare_check=0.02)
-TOKENS = {"secret": "s", "token": "t"}
+TOKENS = {"secret": SHARED, "token": "t"}
 HALVES = ("ca.crt", "ca.key")
 
 

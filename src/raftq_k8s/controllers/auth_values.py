@@ -1,0 +1,75 @@
+"""Finds the values in the Secret `NAME-auth` that do not work. The agents and `raftq doctor` share these rules.
+
+Clients mount the Secret, whereas an agent keeps its copy of a value that it refuses. The two then disagree, although
+every pod stays Ready. No text that this module returns quotes a value.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from raftq_k8s.controllers import generated_ca
+from raftq_k8s.transport.authentication import parse_secrets
+from raftq_k8s.util.agent_address import split_tokens
+from raftq_k8s.util.text_input import decode_text
+
+
+class ValueProblem(NamedTuple):
+    keys: frozenset[str]
+    """The keys of the Secret that have the problem."""
+    is_refused: bool
+    """Whether the agents keep their copies of these keys instead. Otherwise, it is the clients that fail."""
+    found: str
+    """What is wrong, worded to follow the name of the Secret."""
+    remedy: str
+
+
+def find_problems(values: Mapping[str, bytes], names: Sequence[str], now_s: float) -> list[ValueProblem]:
+    """Return the problems of `values` at the Unix time `now_s`.
+
+    The CA is checked only if it must sign for `names`. A missing value is no problem, because the agents restore it.
+    """
+    others = sorted(values.keys() - generated_ca.KEYS)
+    problems = [_refused(key, cause) for key in others if (cause := _find_cause(key, values[key]))]
+    if names and not generated_ca.KEYS.isdisjoint(values) and (problem := _find_ca_problem(values, names, now_s)):
+        problems.append(problem)
+    return problems
+
+
+def _find_cause(key: str, value: bytes) -> str | None:
+    try:
+        if key == "secret":
+            parse_secrets(value)
+        elif not split_tokens(decode_text(value, "surrogateescape")):
+            return "it contains no token"
+    except UnicodeError as error:
+        return str(error)
+    except ValueError as error:
+        return f"it {error}"
+    return None
+
+
+def _refused(key: str, cause: str) -> ValueProblem:
+    found = (
+        f"has no usable value in the key {key} ({cause}). An agent that has a copy of the previous value keeps using "
+        "it, and other agents cannot start"
+    )
+    remedy = "correct the value, or delete the key, so that the agents restore the previous value or generate one"
+    return ValueProblem(frozenset({key}), True, found, remedy)
+
+
+def _find_ca_problem(values: Mapping[str, bytes], names: Sequence[str], now_s: float) -> ValueProblem | None:
+    if cause := generated_ca.find_problem(values, names):
+        found = (
+            f"has no usable CA ({cause}). An agent that has a copy of the previous CA keeps using it, and other agents "
+            "cannot start. Clients fail if their ca.crt lacks the previous CA"
+        )
+        remedy = (
+            "correct ca.crt and ca.key, or delete both keys, so that the agents restore the previous CA or generate one"
+        )
+        return ValueProblem(generated_ca.KEYS, True, found, remedy)
+    if cause := generated_ca.find_client_problem(values, now_s):
+        found = f"has a CA that clients reject ({cause})"
+        return ValueProblem(
+            generated_ca.KEYS, False, found, "correct ca.crt and ca.key (see docs/tls.md#replace-the-ca)"
+        )
+    return None
