@@ -13,8 +13,9 @@ from raftq_k8s.cli import cluster
 from raftq_k8s.cli.app import run
 from raftq_k8s.cli.common import client_options
 from raftq_k8s.cli.common.client_options import make_client
-from raftq_k8s.cli.recovery_checks import compare_with_peers, find_refusal
+from raftq_k8s.cli.recovery_checks import find_refusal
 from raftq_k8s.client import AgentStatus
+from raftq_k8s.status.recovery import compare_with_peers
 
 
 class FakeAgent:
@@ -25,6 +26,7 @@ class FakeAgent:
         self.settings = {}
         self.members = []
         self.requests = []
+        self.refusal = None
         self.after_recovery = {"cluster": "new", "established": True}
         application = web.Application()
         application.router.add_route("*", "/v1/{route}", self._respond)
@@ -36,6 +38,9 @@ class FakeAgent:
 
     async def _respond(self, request):
         route = request.match_info["route"]
+        if self.refusal is not None:
+            status, kind = self.refusal
+            return web.json_response({"type": f"urn:raftq:problem:{kind}", "detail": "CAUSE"}, status=status)
         if route == "recover":
             self.requests.append(await request.json())
             self.status |= self.after_recovery
@@ -99,6 +104,33 @@ async def test_recovery_is_refused_until_the_better_member_stops(agents, recover
     assert await recover("old", "--yes") == (0, "")
 
 
+@pytest.mark.parametrize(
+    ("version", "refusal", "is_refused"),
+    [
+        ("0.16.0", (401, "token-missing"), True),
+        ("0.16.0", (403, "invalid-token"), True),
+        ("0.16.0", (503, "too-many-connections"), True),
+        ("0.16.0", (503, "kubernetes"), False),
+        ("0.16.0", (403, "tls-required"), False),
+        ("0.15.0", (403, "tls-required"), True),
+    ],
+)
+async def test_member_that_refuses_to_answer_prevents_the_recovery_unless_the_agent_asks_it_over_tls(
+    agents, recover, version, refusal, is_refused
+):
+    agents[0].status["version"] = version
+    agents[1].refusal = refusal
+    code, error = await recover("old", "--yes")
+    assert (code, "CAUSE" in error, not agents[0].requests) == (int(is_refused), is_refused, is_refused)
+
+
+async def test_member_with_which_tls_fails_prevents_the_recovery(agents):
+    chosen, peer = agents
+    async with make_client([f"http://{chosen.address}"], None, remote=None) as client:
+        client.remote = SimpleNamespace(servers=[f"https://{peer.address}"])
+        assert peer.address in await find_refusal(client, msgspec.convert(chosen.status, AgentStatus))
+
+
 async def test_member_may_join_beside_a_newer_one(agents, recover):
     agents[1].status |= {"last_index": 50}
     assert await recover("--join", "new", "--yes") == (0, "")
@@ -151,12 +183,12 @@ async def test_pods_are_compared_even_if_the_member_knows_no_address(agents):
 )
 def test_last_term_counts_before_the_length(term, index, is_newer):
     chosen = AgentStatus("a-0", last_term=3, last_index=10)
-    assert bool(compare_with_peers(chosen, [AgentStatus("a-1", last_term=term, last_index=index)])) is is_newer
+    assert bool(compare_with_peers(chosen, [AgentStatus("a-1", last_term=term, last_index=index)], {})) is is_newer
 
 
 def test_refusal_names_the_newest_member():
     chosen, *peers = (AgentStatus(f"a-{at}", last_term=3, last_index=index) for at, index in enumerate([1, 2, 9, 3]))
-    assert "Recover a-2" in compare_with_peers(chosen, peers)
+    assert "Recover a-2" in compare_with_peers(chosen, peers, {})
 
 
 async def test_agent_reports_its_last_term(node):
