@@ -104,6 +104,8 @@ def _common_problems(path: str, operation: Operation) -> dict[int, str]:
     }
     if operation.access in DATA_ACCESS:
         problems[400] = "the request is malformed, has an unknown or repeated query parameter, or has too many headers"
+    if operation.body is None and operation.access is not Access.PROBE:
+        problems[400] += ". The request must have no body"
     if not is_health_probe(path):
         problems[429] = spec.LIMIT_REACHED
     if operation.access is not Access.PROBE:
