@@ -75,6 +75,8 @@ class FakePodsApi:
         """Pods from which something comes that is no WebSocket message."""
         self.silent = set()
         """Pods in which nothing listens."""
+        self.delays_s = {}
+        """Seconds by which responses are late, by the end of their path. An empty key delays all responses."""
         self.connections = []
         """How each request reached a pod."""
         self._loop = asyncio.new_event_loop()
@@ -86,7 +88,7 @@ class FakePodsApi:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(10)
 
     async def _start(self):
-        application = web.Application()
+        application = web.Application(middlewares=[self._delay])
         application.router.add_routes(self._more_routes())
         application.router.add_get(NAMESPACE, self._read_namespace)
         application.router.add_get(f"{NAMESPACE}/pods", self._list)
@@ -103,6 +105,11 @@ class FakePodsApi:
         site = web.TCPSite(self._runner, "127.0.0.1", 0, ssl_context=self._tls)
         await site.start()
         return self._runner.addresses[0][1]
+
+    @web.middleware
+    async def _delay(self, request, handler):
+        await asyncio.sleep(sum(delay_s for end, delay_s in self.delays_s.items() if request.path.endswith(end)))
+        return await handler(request)
 
     def _more_routes(self):
         return ()

@@ -3,9 +3,11 @@
 import asyncio
 import json
 import re
+import socket
 import tarfile
 import threading
 from base64 import b64encode
+from contextlib import ExitStack
 from copy import replace
 from types import SimpleNamespace
 
@@ -14,6 +16,8 @@ import pytest
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.cli.app import run
+from raftq_k8s.cli.common.client_options import make_client, open_cluster
+from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
 from raftq_k8s.cli.remote import release_tls
 from raftq_k8s.cli.remote.release_tls import ReleaseTls, of_whole_release
 from raftq_k8s.cli.remote.release_tokens import ServiceAccountTokens, find_token_keys
@@ -118,6 +122,42 @@ def test_administrator_needs_no_option(api, monkeypatch):
     monkeypatch.setenv("RAFTQ_ADMIN_TOKEN_FILE", "/of/another/cluster")
     assert run(["-n", "shop", "resume"]) == 0
     assert run(["-n", "shop", "status", "--server", "raftq-1"]) == 0
+
+
+@pytest.fixture
+def connect(api):
+    """Yield a function that connects to the agents through the kubeconfig."""
+
+    def connect():
+        remote = open_cluster(ClusterOptions(namespace="shop"), None)
+        stack.callback(remote.disconnect)
+        return remote
+
+    with ExitStack() as stack:
+        yield connect
+
+
+async def test_timeouts_allow_for_a_distant_api_server(api, connect, monkeypatch):
+    monkeypatch.setattr("raftq_k8s.client.http._CONNECT_TIMEOUT_S", 0.01)
+    api.delays_s[""] = 0.1
+    remote = connect()
+    api.delays_s[""] = 0.02  # longer than each timeout, and far within the allowance on a busy machine too
+    async with make_client(remote.servers, None, 0.01, remote=remote) as client:
+        assert await client.get("missing") is None
+
+
+def test_timeouts_allow_for_a_slow_kubelet(api, connect):
+    api.delays_s["/portforward"] = 0.2
+    assert connect().setup_s >= 0.2
+
+
+def test_unreachable_pods_do_not_extend_the_timeouts(api, connect):
+    api.pods = [pod("raftq-0")]
+    api.unreachable.add("raftq-0")
+    remote = connect()
+    with socket.create_connection(remote.local_address("raftq-0", 5432)) as client:
+        assert client.recv(1) == b""
+    assert remote.api.quickest_opening_s is None
 
 
 def test_certificate_is_verified_through_the_forwarded_port(api, tmp_path, capsys, monkeypatch):

@@ -18,6 +18,17 @@ HTTP_PORT = 7480
 _DATA = b"\0"
 _TLS_HANDSHAKE = b"\x16"
 """The first byte that a TLS client sends."""
+_SETUP_ROUND_TRIPS = 5
+"""The handshakes of TCP, TLS and the WebSocket with the API server, that of TLS with the agent, and the request."""
+
+
+def estimate_setup_s(round_trip_s: float | None, opening_s: float | None) -> float:
+    """Return the seconds that the first request through a forwarded port takes longer than a direct one.
+
+    `round_trip_s` was measured to the API server. `opening_s` is the time that a port-forward took to open, which also
+    shows a slow kubelet. `None` means not measured.
+    """
+    return _SETUP_ROUND_TRIPS * (round_trip_s or 0.0) + (opening_s or 0.0)
 
 
 async def forward(api: RemoteClient, pod: str, port: int) -> int:

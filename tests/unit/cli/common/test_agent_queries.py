@@ -50,7 +50,7 @@ async def test_member_that_knows_the_cluster_is_asked(statuses, asked):
             return HttpResponse(server, 200, {}, json.dumps(servers[server]).encode())
         return HttpResponse(server, 200, {}, msgspec.json.encode(cluster(asked=server)))
 
-    client = AsyncMock(CommandClient, servers=tuple(servers), send=send, send_once=send)
+    client = AsyncMock(CommandClient, servers=tuple(servers), setup_s=0.0, send=send, send_once=send)
     assert (await fetch_cluster(client)).asked == f"raftq-{asked}"
 
 

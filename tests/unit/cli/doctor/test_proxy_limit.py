@@ -38,7 +38,9 @@ def remote(local_port):
         assert (name, port) == ("raftq-0", METRICS_PORT)
         return local_port
 
-    return SimpleNamespace(pods=[go_json.convert(each, Pod) for each in (proxied, pod("raftq-1"))], forward=forward)
+    return SimpleNamespace(
+        setup_s=0.0, pods=[go_json.convert(each, Pod) for each in (proxied, pod("raftq-1"))], forward=forward
+    )
 
 
 @pytest.mark.parametrize(
