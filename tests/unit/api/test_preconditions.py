@@ -31,8 +31,8 @@ async def test_write_succeeds_if_revision_matches(http: ClientSession, raftq: Fa
 
 @pytest.mark.parametrize("tags", ['"2"', '"12", "9"', '"11"'])
 async def test_write_fails_if_revision_differs(http: ClientSession, raftq: FakeRaftq, tags: str) -> None:
-    for method in "PUT", "DELETE":
-        async with http.request(method, "/v1/data/a", data=b"3", headers={"If-Match": tags}) as response:
+    for method, body in ("PUT", b"3"), ("DELETE", None):
+        async with http.request(method, "/v1/data/a", data=body, headers={"If-Match": tags}) as response:
             refused = await problem(response, 412)
             assert refused["found"] == 1
             assert "1" in str(refused["detail"])
@@ -52,8 +52,8 @@ async def test_repeated_headers_are_one_list(http: ClientSession) -> None:
 async def test_star_matches_existing_key(http: ClientSession) -> None:
     async with http.put("/v1/data/a", data=b"3", headers={"If-Match": "*"}) as response:
         assert response.status == 200
-    for method in "PUT", "DELETE":
-        async with http.request(method, "/v1/data/c", data=b"3", headers={"If-Match": "*"}) as response:
+    for method, body in ("PUT", b"3"), ("DELETE", None):
+        async with http.request(method, "/v1/data/c", data=body, headers={"If-Match": "*"}) as response:
             assert (await problem(response, 412))["found"] == 0
 
 

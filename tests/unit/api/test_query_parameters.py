@@ -16,7 +16,8 @@ DATA_ROUTES = [(method, path) for method, path in OPERATIONS if path.startswith(
 
 async def refusal(http, method, target):
     """Send a request that must be refused for its query, and return the explanation."""
-    async with http.request(method, URL(target, encoded=True), data=b'{"do": []}') as response:
+    sent = None if method == "GET" else b'{"do": []}'
+    async with http.request(method, URL(target, encoded=True), data=sent) as response:
         body = await problem(response, 400)
     assert body["type"] == "urn:raftq:problem:bad-parameter"
     return body["detail"]
@@ -85,7 +86,8 @@ async def test_every_write_redirects_if_asked(http, raftq, method, path):
     raftq.members.version = raftq.members.supported_version
     raftq.set_status(role=RaftRole.FOLLOWER, leader=OTHER)
     target = path.format(key="a", session=1) + "?redirect=1"
-    assert (await http.request(method, target, json={"do": []}, allow_redirects=False)).status == 307
+    body = OPERATIONS[method, path].body and {"do": []}
+    assert (await http.request(method, target, json=body, allow_redirects=False)).status == 307
 
 
 async def test_new_data_route_takes_only_what_it_declares(api, http, monkeypatch):

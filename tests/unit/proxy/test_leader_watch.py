@@ -101,7 +101,8 @@ async def test_destination_has_the_ports_of_the_leaders_pod(world):
 
 
 async def test_member_is_reached_by_address_and_named_in_the_host_header(world):
-    await until(lambda: len({path for address, _, path in world.requests if address == B}) == 2, "both requests to b")
+    paths = {"/v1/members", "/v1/leader/events"}
+    await until(lambda: {path for address, _, path in world.requests if address == B} >= paths, "both requests to b")
     assert {host for address, host, _ in world.requests if address == B} == {"b"}
     assert (A, A, "/v1/members") in world.requests
 
