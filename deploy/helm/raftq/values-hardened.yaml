@@ -2,8 +2,8 @@
 #
 # The installation needs a cluster administrator, because auth.tokenReview creates a ClusterRoleBinding.
 #
-# To harden a running Helm release, first apply the values with `only: false`. Then switch all clients and singletons to
-# https, and apply them again with `only: true`. Before you begin, give a token to all clients that read, and the admin
+# To harden a running Helm release, first apply the values without `only: true`. Then switch all clients and singletons
+# to https, and apply them again with it. Before you begin, give a token to all clients that read, and the admin
 # token to those that administer the raftq cluster. If you use a certificate of your own, keep its values under `tls`.
 
 tls:

@@ -136,6 +136,18 @@ def test_running_agents_must_serve_a_certificate_before_they_require_tls(
     assert "`only: false` under `tls`" in message if is_refused else message == ""
 
 
+@pytest.mark.parametrize(
+    ("values", "is_refused"),
+    [({}, True), ({"tls": {"only": False}}, False), ({"auth": {"enabled": False}}, False)],
+    ids=str,
+)
+def test_upgrade_that_turns_tls_on_must_accept_the_plain_tokens_of_running_clients(
+    deployment: Deployment, values: Object, is_refused: bool
+) -> None:
+    message = refusal(deployment, running(deployment, **NO_TLS), **values)
+    assert "`only: false` under `tls`" in message if is_refused else message == ""
+
+
 def test_hardened_installation_keeps_its_certificate(deployment: Deployment) -> None:
     source = {"secretName": "mine"}
     earlier, current = (chart / "values-hardened.yaml" for chart in (release_chart(), CHART))

@@ -90,8 +90,9 @@ def test_tls_is_on_where_a_certificate_is_available(
     [
         ({}, {"backup"}),
         ({"auth": {"enabled": False}}, {"backup"}),
-        ({"auth": {"reads": True}}, {"backup", "node proxy", "test"}),
-        ({"auth": {"reads": True, "secretName": "tokens"}}, {"backup", "node proxy", "test"}),
+        ({"auth": {"reads": True}}, CLIENTS - {"prometheus"}),
+        ({"auth": {"reads": True}, "tls": {"only": False}}, {"backup", "node proxy", "test"}),
+        ({"auth": {"reads": True, "secretName": "tokens"}}, CLIENTS - {"prometheus"}),
         ({"auth": {"metricsToken": True}}, {"backup", "prometheus"}),
         ({"tls": {"only": True}}, CLIENTS),
         ({"files": (HARDENED,)}, CLIENTS),
@@ -112,6 +113,14 @@ def test_clients_protect_tokens_and_data_with_tls_and_get_no_private_key(
     assert keys.pop(("StatefulSet", "agent")) == {"*"}
     assert set().union(*keys.values()) <= {"token", "ca.crt", "tls.crt"}
     assert keys["CronJob", "upload"] == keys["StatefulSet", "web"] == set()
+
+
+@pytest.mark.parametrize(("only", "setting"), [(None, None), (False, "off"), (True, "on")])
+def test_agents_accept_plain_tokens_only_if_the_values_say_so(
+    deployment: Deployment, only: bool | None, setting: str | None
+) -> None:
+    values = {} if only is None else {"tls": {"only": only}}
+    assert environment(deployment.template(**values).agent()).get("RAFTQ_HTTP_TLS_ONLY") == setting
 
 
 @pytest.mark.parametrize("kind", ["StatefulSet", "DaemonSet"])

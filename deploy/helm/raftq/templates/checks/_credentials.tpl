@@ -48,23 +48,24 @@ pods count, and not their template, so that an upgrade can undo a change whose r
 {{- end -}}
 
 {{/*
-Reject tls.only if the clients cannot have switched to the new certificate yet, because the running agents serve no TLS
-or do not use the generated CA. All clients would be refused, and all singletons would stop. Arguments: context, running
-StatefulSet.
+Reject values that would refuse clients before they can switch to the new certificate, because the running agents serve
+no TLS or do not use the generated CA. Arguments: context, running StatefulSet.
 */}}
 {{- define "raftq.validateTlsUpgrade" -}}
 {{- $root := index . 0 -}}
 {{- $variables := include "raftq.agentVariables" $root.Values.running.pod | fromJson -}}
-{{- if and $root.Values.tls.only (int (index . 1).spec.replicas) -}}
+{{- $tls := $root.Values.tls -}}
+{{- $refusesTokens := and $tls.enabled $root.Values.auth.enabled (not $tls.acceptsPlainTokens) -}}
+{{- if and (or $tls.only $refusesTokens) (int (index . 1).spec.replicas) -}}
 {{- if not $variables.RAFTQ_HTTP_TLS_CERT -}}
 {{- fail (print
-  "tls.only is true, but the running agents do not serve TLS yet, so this upgrade would lock out their clients and "
-  "stop their singletons. First upgrade with `only: false` under `tls`, then switch all clients and singletons to "
-  "https, and then set `only: true` under `tls` (docs/tls.md)"
+  "the running agents do not serve TLS yet, so this upgrade would lock out their clients, which still use http. First "
+  "upgrade with `only: false` under `tls`, then switch the clients to https, and then "
+  (empty $tls.only | ternary "delete that value" "set `only: true`") " (docs/tls.md#turn-tls-off-or-on)"
 ) -}}
 {{- end -}}
 {{- $certificate := (include "raftq.httpTlsFiles" $root | fromYaml).cert -}}
-{{- if and $root.Values.tls.isGenerated (ne (base $variables.RAFTQ_HTTP_TLS_CERT) (base $certificate)) -}}
+{{- if and $tls.only $tls.isGenerated (ne (base $variables.RAFTQ_HTTP_TLS_CERT) (base $certificate)) -}}
 {{- fail (print
   "tls.only is true and the values name no certificate, but the running agents use one of your own, so a generated CA "
   "would lock out their clients and stop their singletons. To keep your certificate, restore tls.issuerRef or "
@@ -107,7 +108,7 @@ nothing is installed, or if the running agents serve TLS. An empty http_tls_cert
 {{- fail (printf (print
   "the backup job needs the API token, and would send it in plain text, because %s. To encrypt it, %s. Clients that "
   "use http keep working. To accept plain text instead, add `--http-tls-cert=` to extraArgs, which states that the "
-  "agents have no certificate (docs/tls.md#turn-tls-off)"
+  "agents have no certificate (docs/tls.md#turn-tls-off-or-on)"
 ) $cause $remedy) -}}
 {{- end -}}
 {{- end -}}

@@ -170,7 +170,7 @@ metrics_token_file:
 {{- end }}
 
 http_tls_only:
-  allowed: {{ $tls.only | ternary (list "on") (list "off" "") | toJson }}
+  allowed: {{ if $tls.only }}["on"]{{ else if $tls.acceptsPlainTokens }}["off"]{{ else }}["auto", "off", ""]{{ end }}
   cause: the chart's Services and its own clients get their protocol only from the chart
   use: tls.only
 {{- if $tls.enabled }}

@@ -47,8 +47,8 @@ leaderServices: {enabled: false, namespaces: []}
 releaseLeases: []
 service: {port: 7480, type: ClusterIP, leaderType: ClusterIP, directType: ClusterIP, leaderSpec: {}}
 auth: {reads: false, adminToken: false, metricsToken: false, tokenReview: false}
-tls: {only: false}
-limits: {}
+tls: {}
+limits: {namespaceElections: 100, namespaceCandidates: 200}
 rbac: {create: true, cli: {create: false}}
 networkPolicy:
   egress: {enabled: false, apiServerPorts: [443, 6443, 8443]}
