@@ -1,5 +1,7 @@
 """Reads the Kubernetes objects that `raftq doctor` checks if a kubeconfig is in use."""
 
+from contextlib import suppress
+
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.installations import installation_of, label_key_of, list_installed
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints, read_selecting_services
@@ -62,6 +64,15 @@ class RemoteReader:
             return None
         release = installation_of(self.remote.pods[0].metadata)
         return await self.remote.wait_for(read_node_proxies(self._api, release, self._services))
+
+    async def find_pod(self, ip_address: str) -> str | None:
+        """Return `NAMESPACE/NAME` of the only running pod with that address, or `None` if none can be found."""
+        fields = f"status.podIP={ip_address},status.phase=Running"
+        for api in self._api.in_namespace(""), self._api:  # many users may list pods only in their own namespace
+            with suppress(KubeError):
+                pods = await self.remote.wait_for(api.list(PODS.metadata, fields=fields))
+                return f"{pods[0].namespace}/{pods[0].name}" if len(pods) == 1 else None
+        return None
 
     async def read_usable_nodes(self) -> set[str]:
         """Return the names of the nodes to which an agent's pod could move. Raises `KubeError`."""
