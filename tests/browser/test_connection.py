@@ -12,6 +12,7 @@ from tests.browser.page_parts import MARKS, expect, is_live, open_data
 from tests.support.agents.browser_cluster import page_of
 from tests.support.agents.labelled_cluster import labelled_cluster
 from tests.support.agents.shared_agents import LONG_TIMEOUTS
+from tests.support.api.remote_agent import TOKEN, remote_agent
 
 axe = pytest.importorskip("axe_playwright_python.async_playwright")
 
@@ -130,6 +131,15 @@ async def test_only_the_data_panel_asks_for_the_token_by_default(page, tmp_path)
         await is_live(page)
         await enter_token(page, "rotated")
         await expect(page.locator(".keys .key")).to_have_text("colour")
+
+
+async def test_page_keeps_the_token_to_itself_if_the_agent_would_refuse_it_in_plain_text(page, tmp_path):
+    async with remote_agent(tmp_path) as agent:
+        await page.goto(f"{agent.url}/ui")
+        await open_data(page)
+        await enter_token(page, TOKEN)
+        await expect(page.get_by_text("connect with https://").first).to_be_visible()
+        assert not agent.has_seen_plain_token
 
 
 async def test_each_page_uses_its_own_token_and_asks_again_after_a_rotation(window, page, tmp_path):

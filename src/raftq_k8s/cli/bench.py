@@ -14,7 +14,6 @@ import socket
 import ssl
 import time
 from collections.abc import Iterator, Sequence
-from functools import partial
 from itertools import cycle
 from pathlib import Path
 from typing import Annotated, Literal, NamedTuple, get_args
@@ -25,12 +24,13 @@ from rich.console import Group
 from rich.table import Table
 from rich.text import Text
 
-from raftq_k8s.cli.common.client_options import AsJson, CaFile, TokenFile, find_access, find_token, run_work
+from raftq_k8s.cli.common.client_options import CALL_TIMEOUT_S, AsJson, CaFile, TokenFile, find_access, find_token
 from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
-from raftq_k8s.client import Client, TokenUnreadable
-from raftq_k8s.client.http import HttpRequest
+from raftq_k8s.client import TokenUnreadable
+from raftq_k8s.client.attempt_outcomes import parse_problem
+from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
 from raftq_k8s.client.tls import ServerTrust, describe_certificate_error
-from raftq_k8s.util.agent_address import TLS_PATH, parse_address, uses_tls
+from raftq_k8s.util.agent_address import PLACEHOLDER, TLS_PATH, allows_plain_token, parse_address, uses_tls
 from raftq_k8s.util.connection_errors import HANDSHAKE_FAILED
 from raftq_k8s.util.host_port import join_address
 
@@ -42,7 +42,6 @@ VALUE = "v" * 254
 _FILL_CLIENTS = 16
 _FILL_TIMEOUT_S = 60.0
 _WARM_UP_S = 1.0
-_CHECK_TIMEOUT_S = 2.0
 
 commands = typer.Typer()
 
@@ -111,21 +110,10 @@ def bench(
         raise typer.BadParameter(f"{unknown[0]!r} is not one of puts, gets")
     counts = _client_counts(clients)
     try:
-        token = find_token(token_file, None)
-        authorization = token.headers().get("Authorization", "")
+        authorization = find_token(token_file, None).headers().get("Authorization", "")
     except TokenUnreadable as error:
         raise typer.BadParameter(str(error), param_hint="'--token-file'") from error
-    target = _server(server, authorization, ca_file)
-    if target.tls is None and authorization:
-        client = Client(f"http://{join_address(target.host, target.port)}", token=token, timeout_s=_CHECK_TIMEOUT_S)
-        if code := run_work(client, partial(_check_plain_token, client)):
-            raise typer.Exit(code)
-    raise typer.Exit(_run(target, wanted, counts, seconds, json))
-
-
-async def _check_plain_token(client: Client) -> None:
-    """Raise `ClientError` if the agent would refuse the token. Unlike the benchmark's requests, a client asks first."""
-    await client.send(HttpRequest("GET", TLS_PATH))
+    raise typer.Exit(_run(_server(server, authorization, ca_file), wanted, counts, seconds, json))
 
 
 def _client_counts(text: str) -> tuple[int, ...]:
@@ -179,6 +167,8 @@ async def _measure(
     server: Server, workloads: Sequence[str], clients: Sequence[int], seconds: float
 ) -> list[dict[str, object]]:
     requests = {"puts": put_requests(), "gets": get_requests()}
+    if server.authorization and server.tls is None:
+        await _check_plain_token(f"http://{join_address(server.host, server.port)}")
     await fill(server, requests["puts"])
     rows = []
     for workload in workloads:
@@ -187,6 +177,17 @@ async def _measure(
             result = await load(server, cycle(requests[workload]), count, seconds)
             rows.append({"workload": workload, "clients": count} | msgspec.structs.asdict(result))
     return rows
+
+
+async def _check_plain_token(url: str) -> None:
+    """Raise `LoadFailed` if the agent at `url` would refuse a token in plain text."""
+    try:
+        async with HttpTransport() as http:
+            response = await http.send(url, HttpRequest("GET", TLS_PATH, headers=PLACEHOLDER), CALL_TIMEOUT_S)
+    except (RequestNotSent, NoResponse) as error:
+        raise ServerUnreachable(str(error)) from error
+    if not allows_plain_token(response.status, response.body):
+        raise LoadFailed(f"{url}: {parse_problem(response).detail}")
 
 
 def put_requests() -> list[BenchRequest]:

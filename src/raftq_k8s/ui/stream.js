@@ -23,7 +23,7 @@ export class Refused extends Error {
   }
   /** Whether an API token may help. It cannot help with the type `forbidden`, such as for a rejected Host header. */
   get needsToken() {
-    return this.status === 401 || (this.status === 403 && this.type !== "urn:raftq:problem:forbidden");
+    return this.status === 401 || (this.status === 403 && !/:(forbidden|tls-required)$/.test(this.type));
   }
 }
 
@@ -32,9 +32,22 @@ export function keepToken(token) {
   ofTab[TOKEN] = token;
 }
 
+let maySendToken = false;
+
 /** Send a GET request to the agent. Throw `Refused` for an error response, or `TypeError` if there is no response. */
 export async function get(path, signal) {
   const token = ofTab[TOKEN];
+  // A placeholder shows whether the agent would refuse the token for lack of TLS.
+  if (token && !maySendToken) {
+    await send("v1/tls", "withheld", signal).catch((error) => {
+      if (!error.needsToken && error.status !== 404) throw error;
+    });
+    maySendToken = true;
+  }
+  return send(path, token, signal);
+}
+
+async function send(path, token, signal) {
   const headers = token ? { Authorization: `Bearer ${token}` } : {};
   const response = await fetch(path, { headers, signal, cache: "no-store" });
   if (response.ok) return response;

@@ -355,7 +355,8 @@ options:
   --server URL
       The http or https URL of the agents' HTTP API. With --election, you can
       repeat this option for several agents of the same cluster, and the
-      default is RAFTQ_SERVER or else {_DEFAULT_SERVER}.
+      default is RAFTQ_SERVER or else {_DEFAULT_SERVER}. An address without
+      a scheme uses https if --ca-file is set.
   --token-file FILE
       File with the token that authenticates raftq run to the agents. The
       default is RAFTQ_TOKEN_FILE. Without a file, --election uses the pod's

@@ -91,7 +91,7 @@ async def test_token_may_come_from_the_environment(monkeypatch):
     server = SmallServer(b"403 Forbidden")
     async with server as address:
         await asyncio.to_thread(run, ["bench", "puts", "--server", f"http://{address.host}:{address.port}"])
-    assert {authorization for _, authorization, _ in server.requests} == {"Bearer of-the-shell"}
+    assert {authorization for line, authorization, _ in server.requests if "PUT" in line} == {"Bearer of-the-shell"}
 
 
 async def test_refusing_server_exits_with_1(capsys):

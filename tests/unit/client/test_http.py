@@ -50,7 +50,8 @@ async def test_changed_token_file_is_loaded_again(tmp_path):
         await client.put("colour", "blue")
         file.write_text("third\n")
         await client.put("colour", "red")
-    assert [request.headers["authorization"] for request in server.received] == ["Bearer first", "Bearer third"]
+    writes = [request for request in server.received if request.method == "PUT"]
+    assert [request.headers["authorization"] for request in writes] == ["Bearer first", "Bearer third"]
 
 
 @pytest.mark.parametrize("text", ["old\nnew", "\ufeff old\r\nnew\r\n"])
