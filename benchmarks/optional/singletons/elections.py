@@ -4,6 +4,7 @@ The module also checks that two instances of a singleton never run at the same t
 """
 
 import asyncio
+import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -23,7 +24,7 @@ from tests.support.cluster.deployed_pods import Pod
 from tests.support.cluster.elected_workload import ElectedWorkload, elected
 from tests.support.cluster.hardened_singletons import hardened
 from tests.support.cluster.program_reports import Reports, Run, overlaps
-from tests.support.cluster.raftq_release import namespace
+from tests.support.cluster.raftq_release import Release, namespace
 from tests.support.waiting import eventually
 
 CANDIDATES_PER_ELECTION = 3
@@ -89,24 +90,25 @@ def _is_back(workload: ElectedWorkload, killed: Pod) -> bool:
     return pod.ready and pod.restarts > killed.restarts
 
 
-def load_agents(place: Place, token: str, elections: int, seconds: float, measure: Callable[[], float]) -> float:
+def load_agents(release: Release, place: Place, elections: int, seconds: float, measure: Callable[[], float]) -> float:
     """Run `elections` elections with three candidates each, and return the increase of `measure()` per second."""
 
     async def candidate(session: aiohttp.ClientSession, election: int, number: int) -> None:
-        path = f"http://{place.address}:{place.port}/v1/elections/load-{election}"
+        path = f"https://{place.address}:{place.port}/v1/elections/load-{election}"
         key, held = f"{election:016}-{number}", None
         while True:
             action = "join" if held is None else "renew"
             body = {"key": key, "hold_ms": _HOLD_MS[action]} | ({"token": held} if held else {"pod": f"load-{number}"})
-            async with session.post(f"{path}/{action}", json=body) as response:
+            body["namespace"] = f"load-{election // 50}"  # the chart limits the singletons of one namespace
+            async with session.post(f"{path}/{action}", json=body, server_hostname=release.server_name) as response:
                 answer = await response.json(content_type=None)
                 if response.status != 200:
                     raise RuntimeError(str(answer))
             held = answer["token"] if action == "join" else held
 
     async def load() -> float:
-        connector = aiohttp.TCPConnector(limit=0)
-        headers = {"Authorization": f"Bearer {token}"}
+        connector = aiohttp.TCPConnector(limit=0, ssl=ssl.create_default_context(cadata=release.ca))
+        headers = {"Authorization": f"Bearer {release.token}"}
         async with aiohttp.ClientSession(connector=connector, headers=headers) as session:
             tasks = [
                 asyncio.create_task(candidate(session, election, number))
@@ -139,7 +141,7 @@ def measure_program_crashes(stage: Stage) -> Iterator[Figure]:
         def moved(run: Run) -> Callable[[], object]:
             leader = release.place(release.pods[release.wait_settled().name])
             path = "/v1/elections/jobs/move"
-            return lambda: release.access.ask(leader, "POST", path, {}, 30.0, release.token)
+            return lambda: release.ask(leader, "POST", path, {}, 30.0)
 
         seconds = time_starts(workload, stage.few_rounds, moved, replaces_pod=False)
         yield figure(
@@ -211,7 +213,7 @@ def measure_many_elections(stage: Stage) -> Iterator[Figure]:
         return total(scrape(release, leader), "process_cpu_seconds_total")
 
     place = release.place(release.pods[leader])
-    share = load_agents(place, release.token, count, min(60.0, stage.idle_seconds), cpu_seconds)
+    share = load_agents(release, place, count, min(60.0, stage.idle_seconds), cpu_seconds)
     wrappers = count * CANDIDATES_PER_ELECTION
     yield figure(
         f"CPU usage of the leader with {wrappers} candidates in {count} elections", "% of a core", "30", [100 * share]

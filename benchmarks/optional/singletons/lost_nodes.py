@@ -107,7 +107,7 @@ class SpreadSingletons:
             return run
         leader = release.place(release.pods[release.wait_settled().name])
         wanted = {"namespace": workload.namespace, "to": home}
-        release.access.ask(leader, "POST", f"/v1/elections/{workload.name}/move", wanted, 30.0, release.token)
+        release.ask(leader, "POST", f"/v1/elections/{workload.name}/move", wanted, 30.0)
         return None
 
     def _count_attached(self, agent: str, runs: Sequence[Run]) -> int:

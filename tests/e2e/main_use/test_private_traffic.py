@@ -1,26 +1,31 @@
 """With the default values, neither another namespace nor somebody who sees the pods' traffic gets any data.
 
-The control runs the same steps without encryption, and shows that the search finds what is sent in plain text.
+The control runs the same steps without encryption, and shows that the search finds what is sent in plain text. The
+control for clients with `http://` addresses is the release that accepted their tokens.
 """
 
 import json
 import secrets
+import sys
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
+from tests.support.cluster import images
 from tests.support.cluster.backup_manual import Manual
 from tests.support.cluster.client_pod import ClientPod
-from tests.support.cluster.cluster_access import HTTP_PORT, Access, Image
+from tests.support.cluster.cluster_access import CHART, HTTP_PORT, Access, Image, Object, run
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import NAME, Release, namespace
 from tests.support.cluster.recorded_traffic import RAFT_PORT, Flow, Recording, recording
 from tests.support.prerequisites import TCPDUMP
+from tests.support.releases.released_main import source_of
 from tests.support.waiting import eventually
 
 pytestmark = TCPDUMP.mark
 
+ACCEPTS_PLAIN_TOKENS = "1a78caaa"
 CLIENT = """
 import asyncio, sys
 from pathlib import Path
@@ -36,6 +41,28 @@ async def main(scheme, service, key, value):
 
 asyncio.run(main(*sys.argv[1:]))
 """
+CARELESS = """
+import asyncio, subprocess, sys
+from pathlib import Path
+from raftq_k8s.client import Client, ClientError
+
+url, token = "http://raftq:7480", "/etc/raftq-client/token"
+try:
+    asyncio.run(Client(url, token=Path(token)).get("key"))
+    print("works")
+except ClientError as error:
+    print("refused" if "https://" in str(error) else error)
+asyncio.run(Client("raftq:7480", token=Path(token), ca_file="/etc/raftq-client/ca.crt").get("key"))
+for command in sys.argv[1:]:
+    words, _, program = command.partition(" -- ")
+    line = ["raftq", *words.split(), "--server", url, "--token-file", token, *(["--", program] if program else [])]
+    with subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+        said = (each for each in process.stdout if "https://" in each or "the leader is now" in each)
+        print("refused" if "https://" in next(said, "") else "works")
+        process.terminate()
+"""
+"""Uses the client and each given command with an `http` address and the token, and prints how each attempt ended."""
+COMMANDS = ("data get", "proxy --listen 127.0.0.1:0 --port 7480", "run --election careless -- true")
 STRANGER = """
 import sys, urllib.error, urllib.request
 for path in ("/v1/data", "/v1/events", "/v1/snapshot", "/v1/status"):
@@ -58,6 +85,10 @@ class Observed(NamedTuple):
     """This and `client` are addresses of pods."""
     stranger_statuses: list[str]
     """The responses to a pod of another namespace: for the document, its events, a backup, and the status."""
+    careless: list[str]
+    """The output of `CARELESS`."""
+    diagnosis: list[Object]
+    """The findings of `raftq doctor` about TLS."""
 
     def leaks(self) -> dict[str, list[Flow]]:
         return {name: flows for name, text in self.private.items() if (flows := self.traffic.flows_with(text))}
@@ -70,13 +101,15 @@ class Observed(NamedTuple):
         return f"{sizes}, which contain: {', '.join(self.leaks()) or 'nothing private'}"
 
 
-def observe(access: Access, faults: Faults, image: Image, folder: Path, scheme: str, *values: str) -> Observed:
+def observe(
+    access: Access, faults: Faults, image: Image, folder: Path, scheme: str, *values: str, chart: Path = CHART
+) -> Observed:
     """Install the chart with these values, and record writes and reads with `scheme`, a failover and a backup."""
     key, value = secrets.token_hex(16), secrets.token_hex(16)
     with namespace("private") as own, namespace("stranger") as other, Release(access, own) as release:
         manual = Manual(own, image, folder)
         stranger = ClientPod(other, image, [])
-        release.install(image, *manual.prepare_volume(release), *values)
+        release.install(image, *manual.prepare_volume(release), *values, chart=chart)
         client = ClientPod(own, image, [VOLUME], volumeMounts=[MOUNT])
         client_address = client.wait_started()
 
@@ -94,6 +127,10 @@ def observe(access: Access, faults: Faults, image: Image, folder: Path, scheme: 
             release.wait_elected(leader)
             eventually(use_both_roles, "the same writes after the failover")
             manual.run_job("first-backup")
+            careless = client.python(CARELESS, *COMMANDS).splitlines() if scheme == "https" else []
+
+        doctor = run(sys.executable, "-m", "raftq_k8s.cli.main", "--namespace", own, "doctor", "--json")
+        diagnosis = [each for each in json.loads(doctor)["findings"] if each["check"] == "TLS"]
 
         jobs = ("get", "pods", "--selector=job-name=first-backup", "--field-selector=status.phase=Succeeded")
         [backup] = json.loads(release.kubectl(*jobs, "--output=json"))["items"]
@@ -102,7 +139,7 @@ def observe(access: Access, faults: Faults, image: Image, folder: Path, scheme: 
         private = {"key": key, "value": value, "token": release.token}
         if secret := release.generated("secret"):
             private["shared secret"] = secret
-    return Observed(traffic, private, client_address, backup["status"]["podIP"], statuses)
+    return Observed(traffic, private, client_address, backup["status"]["podIP"], statuses, careless, diagnosis)
 
 
 def test_default_installation_shows_no_data_and_no_token(
@@ -116,6 +153,22 @@ def test_default_installation_shows_no_data_and_no_token(
     assert "shared secret" in seen.private
     assert seen.leaks() == {}
     assert seen.stranger_statuses == ["401", "401", "401", "200"]
+    assert seen.careless == ["refused"] * (1 + len(COMMANDS))
+    [finding] = seen.diagnosis
+    assert "/client " in finding["found"]
+
+
+@pytest.mark.long
+@pytest.mark.needs_image.with_args(images.released, ACCEPTS_PLAIN_TOKENS)
+def test_control_finds_the_token_of_careless_clients_in_an_earlier_release(
+    access: Access, faults: Faults, extra_image: Image, tmp_path: Path, figures: list[str]
+) -> None:
+    chart = source_of(ACCEPTS_PLAIN_TOKENS) / "deploy/helm/raftq"
+    seen = observe(access, faults, extra_image, tmp_path, "https", chart=chart)
+
+    figures.append(f"control with {ACCEPTS_PLAIN_TOKENS}: recorded {seen}")
+    assert seen.careless == ["works"] * (1 + len(COMMANDS))
+    assert {flow.client for flow in seen.leaks()["token"]} == {seen.client}
 
 
 @pytest.mark.long

@@ -31,7 +31,7 @@
 import json
 import time
 from concurrent.futures import ThreadPoolExecutor
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPException
 from itertools import combinations
 
 import pytest
@@ -130,8 +130,7 @@ def test_pods_stay_ready_without_a_leader(release: Release, faults: Faults) -> N
 def test_stopping_leader_closes_open_connections_and_fails_no_request(
     release: Release, writes: AcknowledgedWrites
 ) -> None:
-    service = release.services[BY_LABEL]
-    connection = HTTPConnection(service.address, service.port, timeout=10)
+    connection = release.client_access.connection(release.services[BY_LABEL], 10)
 
     def leader_that_keeps_it_open() -> Leader | None:
         """kube-proxy needs about a second to follow a change of labels."""

@@ -11,7 +11,8 @@ from tests.support.waiting import Unanswered
 
 def scrape(release: Release, member: str, token: str = "") -> list[Sample]:
     """Return the metrics of one agent. Raises `Unanswered`."""
-    answer = release.access.ask(release.place(release.pods[member]), "GET", "/metrics", timeout_s=10, token=token)
+    access = release.client_access if token else release.access
+    answer = access.ask(release.place(release.pods[member]), "GET", "/metrics", timeout_s=10, token=token)
     if answer.status != 200:
         raise Unanswered(f"{member}/metrics: {answer.status} {answer.body[:300]!r}")
     return [sample for family in text_string_to_metric_families(answer.body.decode()) for sample in family.samples]

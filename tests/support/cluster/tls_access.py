@@ -6,6 +6,7 @@ import socket
 import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import Any
 
 from tests.support.cluster.cluster_access import Access, Answer, Place
@@ -42,6 +43,16 @@ class TlsAccess(Access):
             connection.request(method, path, payload, headers)
             response = connection.getresponse()
             return Answer(response.status, response.read())
+
+    def connection(self, place: Place, timeout_s: float) -> http.client.HTTPConnection:
+        secure = partial(self._context.wrap_socket, server_hostname=self._server_name)
+
+        class Connection(http.client.HTTPConnection):
+            def connect(self) -> None:
+                super().connect()
+                self.sock = secure(self.sock)
+
+        return Connection(place.address, place.port, timeout=timeout_s)
 
     def certificate(self, place: Place) -> bytes | None:
         """Return the certificate that a pod presents, in DER format. Raises `Unanswered`."""
