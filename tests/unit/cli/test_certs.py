@@ -10,6 +10,7 @@ from raftq_k8s.cli.app import run
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone, TlsFiles
 from raftq_k8s.util.tls_files import handshake_in_memory
+from tests.support.authorities import make_ca
 
 
 def files(folder):
@@ -36,6 +37,19 @@ def test_second_run_renews_members_and_keeps_the_authority(tmp_path):
     run(["certs", str(tmp_path), "raftq-0"])
     assert (tmp_path / "ca.crt").read_bytes() == authority
     assert (tmp_path / "raftq-0/tls.crt").read_bytes() != member
+
+
+def test_intermediate_rsa_authority_issues_certificates_that_its_root_verifies(tmp_path):
+    root = make_ca("root")
+    issuing = make_ca("issuing", root, rsa_bits=2048)
+    (tmp_path / "ca.crt").write_bytes(issuing.certificate_pem)
+    (tmp_path / "ca.key").write_bytes(issuing.key_pem)
+    assert run(["certs", str(tmp_path), "raftq-0"]) == 0
+    issued = files(tmp_path / "raftq-0")
+    assert PeerTls(issued, MemberId("raftq-0"), ServiceZone())
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(tmp_path / "raftq-0/tls.crt", tmp_path / "raftq-0/tls.key")
+    handshake_in_memory(server, ssl.create_default_context(cadata=root.certificate_pem.decode()), "raftq-0")
 
 
 def test_keys_are_readable_by_owner_only(tmp_path):

@@ -2,21 +2,29 @@
 
 import asyncio
 import logging
+import os
 import tarfile
+import time
 from base64 import b64decode
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from copy import replace
 from pathlib import Path
 
 import pytest
 
-from raftq_k8s.controllers.auth_copies import COPIES
-from raftq_k8s.controllers.auth_secret import AuthSecret, AuthTimings
-from raftq_k8s.controllers.pod_model import PodSet
+from raftq_k8s.api.auth import Authorizer
+from raftq_k8s.controllers.auth_copies import COPIES, LastRun, read_last_run
+from raftq_k8s.controllers.auth_secret import AuthSecret, AuthTimings, wait_before_restoring
+from raftq_k8s.controllers.auth_values import find_problems
+from raftq_k8s.controllers.pod_model import CLUSTER_ANNOTATION, PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.objects import ObjectMeta
+from raftq_k8s.storage.offline import FENCED_FILE, WAL_FILE
 from raftq_k8s.storage.schema import DATABASE_FILE
+from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable
+from raftq_k8s.util.reloading_file import UnusableFile
 from tests.support import timeouts
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.logged import logged
@@ -63,6 +71,11 @@ class Member:
     def copy(self, **values: str) -> None:
         for key, value in values.items():
             (self.data / f"raftq.{key}").write_text(value)
+
+    def stopped_long_ago(self, *left_behind: str) -> None:
+        for name in (DATABASE_FILE, *left_behind):
+            (self.data / name).touch()
+            os.utime(self.data / name, (0, 0))
 
     def mounted(self, **values: str) -> None:
         for key, value in values.items():
@@ -325,6 +338,133 @@ async def test_requested_check_is_repeated_after_a_transient_failure(api: FakeKu
     member.secret.request_check()
     with member.running():
         await api.until(lambda: written(api) == {"secret": SHARED, "token": "t"})
+
+
+@pytest.mark.parametrize(
+    ("last_run", "annotations", "wait_s"),
+    [
+        pytest.param(LastRun(), [{}], 0, id="first installation"),
+        pytest.param(LastRun(idle_s=LONG), [{}], 0, id="reinstallation"),
+        pytest.param(LastRun(idle_s=5), [{CLUSTER_ANNOTATION: "c"}], 0, id="rollout"),
+        pytest.param(LastRun(is_unfinished=True, idle_s=5), [{CLUSTER_ANNOTATION: "c"}], 0, id="crash"),
+        pytest.param(LastRun(is_unfinished=True, idle_s=LONG), [], 0, id="snapshot of the only member"),
+        pytest.param(LastRun(is_unfinished=True, idle_s=LONG), [{}], 30, id="snapshot"),
+        pytest.param(LastRun(idle_s=LONG), [{}, {CLUSTER_ANNOTATION: "c"}], 180, id="return to a running cluster"),
+        pytest.param(LastRun(is_fenced=True), [], 180, id="scale-down"),
+    ],
+)
+def test_only_a_member_that_may_have_missed_a_rotation_waits(
+    last_run: LastRun, annotations: list[dict[str, str]], wait_s: float
+) -> None:
+    others = [ObjectMeta("other", "uid", "1", annotations=each) for each in annotations]
+    assert wait_before_restoring(last_run, others, AuthTimings()) == wait_s
+
+
+def test_volume_shows_when_and_whether_its_database_was_closed(tmp_path: Path) -> None:
+    assert read_last_run(tmp_path, time.time()) == LastRun()
+    for _ in ("new volume", "existing volume"):
+        volume = SqliteVolume(tmp_path, "raftq-0", reserve_bytes=0)
+        volume.open()
+        for file in tmp_path.iterdir():
+            os.utime(file, (0, 0))
+        assert read_last_run(tmp_path, LONG) == LastRun(is_unfinished=True, idle_s=LONG)
+        volume.close()
+        closed = read_last_run(tmp_path, time.time())
+        assert not closed.is_unfinished
+        assert closed.idle_s < LONG
+
+
+@pytest.mark.parametrize(
+    ("left_behind", "is_running"),
+    [([FENCED_FILE], False), ([WAL_FILE], False), ([], True)],
+    ids=["scale-down", "killed", "running cluster"],
+)
+async def test_revoked_token_does_not_return_from_an_old_volume(
+    api: FakeKubeApi, members: list[Member], left_behind: list[str], is_running: bool
+) -> None:
+    current, old, _ = members
+    api.create("raftq-0", **({"term": 7} if is_running else {}))
+    current.copy(secret=SHARED, token="t")
+    old.copy(secret=SHARED, token="revoked")
+    old.stopped_long_ago(*left_behind)
+    task = asyncio.create_task(old.obtain())
+    await api.until(lambda: len(api.requests) > 4 or task.done())
+    assert (written(api), task.done()) == ({}, False)
+    await current.obtain()
+    assert await task == written(api) == {"secret": SHARED, "token": "t"}
+
+
+async def test_reinstallation_waits_for_no_other_pod(api: FakeKubeApi, member: Member) -> None:
+    api.create("raftq-1")
+    member.copy(secret=SHARED, token="t")
+    member.stopped_long_ago()
+    assert await asyncio.wait_for(member.obtain(), timeouts.CONDITION_S) == written(api)
+    assert written(api)["token"] == "t"
+
+
+async def test_removed_member_restores_its_copies_if_nobody_else_does(api: FakeKubeApi, tmp_path: Path) -> None:
+    member = Member(api, tmp_path, replace(FAST, write_back=0.02))
+    member.copy(secret=SHARED, token="t")
+    member.stopped_long_ago(FENCED_FILE)
+    await asyncio.wait_for(member.obtain(), timeouts.CONDITION_S)
+    assert written(api) == {"secret": SHARED, "token": "t"}
+    await member.client.close()
+
+
+@pytest.mark.parametrize("status", [403, 404, 503])
+async def test_removed_member_does_not_start_with_its_copies(api: FakeKubeApi, member: Member, status: int) -> None:
+    api.refuse = lambda request: status
+    member.copy(secret=SHARED, token="revoked")
+    member.stopped_long_ago(FENCED_FILE)
+    task = asyncio.create_task(member.obtain())
+    await api.until(lambda: len(api.requests) > 4 or task.done())
+    assert not task.done()
+    task.cancel()
+
+
+@pytest.mark.parametrize(("key", "value"), [("secret", f"{SHARED}\nshort"), ("token", "\ufeff")])
+async def test_unusable_value_keeps_the_copies_and_causes_one_event(
+    api: FakeKubeApi, members: list[Member], key: str, value: str
+) -> None:
+    before = {"secret": SHARED, "token": "t"}
+    secret = api.create_secret(NAME, **before | {key: value})
+    for member in members:
+        member.copy(**before)
+        member.mounted(**before | {key: value})
+        await run_briefly(api, member)
+        assert member.copies() == before
+    [event] = api.events.values()
+    assert (event["type"], event["reason"]) == ("Warning", "UnusableCredentials")
+    assert event["involvedObject"]["uid"] == secret["metadata"]["uid"]
+    assert f"key {key}" in event["message"]
+    assert len(api.statuses("POST")) == len(members)
+
+
+@pytest.mark.parametrize(("status", "events"), [(503, 1), (403, 0)])
+async def test_event_is_retried_only_after_a_transient_failure(
+    api: FakeKubeApi, member: Member, status: int, events: int
+) -> None:
+    api.create_secret(NAME, secret="short", token="t")
+    member.mounted(secret="short", token="t")
+    api.refuse = lambda request: None if member.secret.metrics.count else status
+    with member.running():
+        await api.until(lambda: member.secret.metrics.count > 3)
+    assert len(api.events) == events
+
+
+async def test_value_that_only_the_mount_still_has_causes_no_event(api: FakeKubeApi, member: Member) -> None:
+    api.create_secret(NAME, secret=SHARED, token="t")
+    member.copy(secret=SHARED, token="t")
+    member.mounted(secret="short", token="t")
+    await run_briefly(api, member)
+    assert not api.events
+
+
+@pytest.mark.parametrize("value", [b"t", b"\xef\xbb\xbf", "t".encode("utf-16"), b"\xff\xfet", b"\x80\x81", b"\xc2\xa0"])
+def test_token_is_refused_exactly_if_the_http_api_cannot_load_it(tmp_path: Path, value: bytes) -> None:
+    (tmp_path / "token").write_bytes(value)
+    with pytest.raises(UnusableFile) if find_problems({"token": value}, (), 0) else nullcontext():
+        Authorizer("", tmp_path / "token")
 
 
 def files(directory: Path) -> dict[str, str]:

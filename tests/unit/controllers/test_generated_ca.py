@@ -4,7 +4,7 @@ import asyncio
 import errno
 import logging
 import ssl
-from base64 import b64decode
+from base64 import b64decode, encodebytes
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 from copy import replace
@@ -21,11 +21,13 @@ from raftq_k8s.controllers.auth_secret import AuthSecret, AuthTimings
 from raftq_k8s.controllers.pod_model import PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.storage.disk_space import RESERVE_FILE
+from raftq_k8s.storage.offline import FENCED_FILE
 from raftq_k8s.storage.schema import DATABASE_FILE, replace_file
 from raftq_k8s.storage.volume import VolumeUnusable
 from raftq_k8s.util import certificates
 from raftq_k8s.util.tls_files import handshake_in_memory, load_pem
 from tests.support import timeouts
+from tests.support.authorities import in_secret, make_ca
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.logged import logged
 
@@ -265,7 +267,17 @@ def reissued(subject: x509.Name | None = None, *constraints: x509.ExtensionType)
     return OTHER | {"ca.crt": builder.sign(other.key, SHA256()).public_bytes(Encoding.PEM).decode()}
 
 
+def with_damaged_prime() -> dict[str, str]:
+    authority = make_ca("damaged", rsa_bits=2048)
+    first, *body, last = authority.key_pem.decode().splitlines()
+    prime = authority.key.private_numbers().p
+    damaged = b64decode("".join(body)).replace(prime.to_bytes(128), (prime - 1).to_bytes(128))
+    return in_secret(authority) | {"ca.key": f"{first}\n{encodebytes(damaged).decode()}{last}\n"}
+
+
 UNUSABLE = {
+    "short RSA key": in_secret(make_ca("short", rsa_bits=1024)),
+    "damaged RSA key": with_damaged_prime(),
     "long subject": reissued(x509.Name([x509.NameAttribute(x509.NameOID.ORGANIZATIONAL_UNIT_NAME, "x" * 60)] * 300)),
     "name constraints": reissued(None, x509.NameConstraints([x509.DNSName("example.org")], None)),
     "cut second certificate": OTHER | {"ca.crt": OTHER["ca.crt"] + CA["ca.crt"][:-60]},
@@ -287,12 +299,13 @@ async def test_first_start_waits_until_an_unusable_ca_is_deleted(
     api.create_secret(SECRET, **TOKENS, **UNUSABLE[case])
     task = await start_waiting(api, member)
     assert written(api) == TOKENS | UNUSABLE[case]
+    assert [each["reason"] for each in api.events.values()] == ["UnusableCredentials"]
     assert len([each for each in caplog.records if each.levelno >= logging.WARNING]) == 1
     api.create_secret(SECRET, **TOKENS)
     await task
     assert member.is_trusted_by(written(api))
     keys = "".join([*UNUSABLE[case].values(), member.read("ca.key"), member.read("tls.pem")])
-    assert not any(line in caplog.text for line in keys.splitlines() if len(line) > 40)
+    assert not any(line in f"{caplog.text}{api.events}" for line in keys.splitlines() if len(line) > 40)
 
 
 async def test_log_says_what_to_do_about_an_unusable_ca(
@@ -321,8 +334,9 @@ async def test_unusable_ca_keeps_the_previous_one_and_does_not_hold_up_a_rotatio
     assert member.is_trusted_by(CA)
 
 
-async def test_ca_is_replaced_in_three_steps(api: FakeKubeApi, member: Member) -> None:
-    both = {"ca.crt": CA["ca.crt"] + OTHER["ca.crt"]}
+@pytest.mark.parametrize("new", [OTHER, in_secret(make_ca("company", rsa_bits=2048))], ids=["ECDSA", "RSA"])
+async def test_ca_is_replaced_in_three_steps(api: FakeKubeApi, member: Member, new: dict[str, str]) -> None:
+    both = {"ca.crt": CA["ca.crt"] + new["ca.crt"]}
     member.mounted(TOKENS | CA)
     await member.obtain()
     first = member.read("tls.pem")
@@ -330,12 +344,64 @@ async def test_ca_is_replaced_in_three_steps(api: FakeKubeApi, member: Member) -
         member.mounted(TOKENS | CA | both)
         await api.until(lambda: member.read("ca.crt") == both["ca.crt"])
         assert member.read("tls.pem") == first
-        member.mounted(TOKENS | OTHER | both)
-        await api.until(lambda: member.is_trusted_by(OTHER))
+        member.mounted(TOKENS | new | both)
+        await api.until(lambda: member.is_trusted_by(new))
         assert member.is_trusted_by(both)
-        member.mounted(TOKENS | OTHER)
-        await api.until(lambda: member.read("ca.crt") == OTHER["ca.crt"])
+        member.mounted(TOKENS | new)
+        await api.until(lambda: member.read("ca.crt") == new["ca.crt"])
     assert api.requests == []
+
+
+async def test_client_needs_only_the_root_of_an_intermediate_ca(member: Member) -> None:
+    root = make_ca("root")
+    higher = make_ca("higher", root, rsa_bits=2048)
+    issuing = make_ca("issuing", higher)
+    member.mounted(TOKENS | in_secret(issuing))
+    await member.obtain()
+    assert not member.is_trusted_by(in_secret(root))
+    member.mounted(TOKENS | in_secret(issuing, root, make_ca("higher", root), higher))
+    await member.obtain()
+    assert member.is_trusted_by(in_secret(root))
+    first = member.read("tls.pem")
+    assert x509.load_pem_x509_certificates(first.encode())[1:] == [issuing.certificate, higher.certificate]
+    await member.obtain()
+    assert member.read("tls.pem") == first
+    identity = member.data / "raftq.tls.pem"
+    assert not HttpTls(identity, identity, member.data / "raftq.ca.crt", own_host=NAME).report().self_signed
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        in_secret(make_ca("expired", years=(2020, 2021))),
+        in_secret(make_ca("early", years=(2119, 2120))),
+        CA | {"ca.crt": CA["ca.crt"].rstrip() + OTHER["ca.crt"]},
+    ],
+    ids=["expired", "not valid yet", "no line break"],
+)
+async def test_ca_that_only_clients_reject_is_reported_but_stops_no_agent(
+    api: FakeKubeApi, member: Member, values: dict[str, str]
+) -> None:
+    api.create_secret(SECRET, **TOKENS, **values)
+    member.mounted(TOKENS | values)
+    await member.obtain()
+    with member.running():
+        await api.until(lambda: api.events)
+    assert member.read("ca.crt") == values["ca.crt"]
+
+
+@pytest.mark.parametrize("present", [TOKENS, TOKENS | UNUSABLE["mismatch"]], ids=["deleted", "unusable"])
+async def test_removed_member_does_not_bring_back_a_replaced_ca(
+    api: FakeKubeApi, member: Member, present: dict[str, str]
+) -> None:
+    api.create_secret(SECRET, **present)
+    member.copy(TOKENS | CA)
+    (member.data / FENCED_FILE).touch()
+    task = await start_waiting(api, member)
+    assert written(api) == present
+    api.create_secret(SECRET, **TOKENS, **OTHER)
+    await task
+    assert member.is_trusted_by(OTHER)
 
 
 async def test_restart_without_the_api_keeps_the_certificate(api: FakeKubeApi, member: Member) -> None:
