@@ -14,8 +14,20 @@ Unlike Go, the contexts accept the common name of a certificate that has no DNS 
 because the image can have another version than the chart.
 """
 
+import re
 import ssl
 from functools import cache
+
+_CERTIFICATE = re.compile(r"-----BEGIN (?:X509 )?CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END [A-Z0-9 ]+-----")
+
+
+def extract_certificates(text: str) -> list[str]:
+    """Return each complete PEM certificate in `text`, in the form that OpenSSL and Go require.
+
+    Both reject indented lines, and two certificates that `cat` has joined in one line for lack of a final newline.
+    """
+    bodies = _CERTIFICATE.findall(text.encode("ascii", "ignore").decode())
+    return ["\n".join((ssl.PEM_HEADER, *body.split(), ssl.PEM_FOOTER, "")) for body in bodies]
 
 
 def create_tls_context(*, server_side: bool = False) -> ssl.SSLContext:

@@ -1,12 +1,11 @@
 """TLS for the connections from `raftq run` to the agents. The wrapper imports this module only for an `https` URL."""
 
-import re
 import socket
 import ssl
 from pathlib import Path
 
 from raftq_k8s.util.text_input import read_text, trim
-from raftq_k8s.util.tls_context import create_tls_context
+from raftq_k8s.util.tls_context import create_tls_context, extract_certificates
 from raftq_k8s.wrapper.tls_failure import TlsFailed
 
 MOUNTED_CA = Path("/var/run/secrets/raftq/ca.crt")
@@ -18,7 +17,6 @@ _SYSTEM_BUNDLES = (
     "/etc/ssl/cert.pem",
 )
 """Where Linux distributions keep their CAs. The OpenSSL that is copied into an image knows only its own default."""
-_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----", re.ASCII)
 _SET_CA = (
     "run raftq adopt again, or set --ca-file or RAFTQ_CA_FILE to the ca.crt of the agents' Secret NAME-auth or of "
     "their own TLS Secret"
@@ -98,8 +96,8 @@ def _create_context(authorities: str | None) -> ssl.SSLContext:
         bundle = next((each for each in _SYSTEM_BUNDLES if Path(each).is_file()), None)
         if defaults.cafile is None and bundle is not None:
             context.load_verify_locations(bundle)
-    elif certificates := _CERTIFICATE.findall(authorities):
-        context.load_verify_locations(cadata="\n".join(map(str.strip, "\n".join(certificates).splitlines())))
+    elif certificates := extract_certificates(authorities):
+        context.load_verify_locations(cadata="".join(certificates))
     else:
         raise ValueError("it contains no PEM certificate")
     return context

@@ -126,6 +126,21 @@ def test_ca_file_replaces_the_systems_cas(client, tmp_path, trust_in_system):
         handshake_in_memory(presenting(server), context, NAME)
 
 
+@pytest.mark.parametrize("position", [0, 1])
+def test_bundle_that_was_joined_without_a_final_newline_is_trusted(position, tmp_path):
+    authorities = [ROOT, Issued("next")]
+    files = write_secret(tmp_path, [leaf(authorities[position])], authorities)
+    files.ca.write_text(files.ca.read_text().replace("-----\n-----", "----------"))
+    for client in ("client and CLI", "agent to agent"):
+        assert handshake_in_memory(presenting(files), CLIENTS[client](files), NAME)[1].getpeercert()
+    with (
+        serving(files) as port,
+        socket.create_connection(("127.0.0.1", port)) as plain,
+        AgentTls(str(files.ca)).secure(plain, NAME) as connection,
+    ):
+        assert connection.getpeercert()
+
+
 @pytest.mark.parametrize("server_side", [False, True])
 def test_context_requires_tls_1_2(server_side):
     assert create_tls_context(server_side=server_side).minimum_version >= ssl.TLSVersion.TLSv1_2
