@@ -92,6 +92,7 @@ SITUATIONS = {
     ),
     # Only Prometheus reads the proxies' counters. The routes themselves reach the leader.
     "proxy drops clients": Situation(Stage(proxy_drops_clients=True), OK, "critical alert", ("ProxyDroppingClients",)),
+    "proxy cannot follow the agents": Situation(Stage(proxy_without_leader=True), DOWN, "proxy has no leader"),
     "application has closed a port": Situation(
         Stage(closed_port=8080, blocked="no-successor"), IMPAIRED, "leader unhealthy"
     ),
@@ -158,7 +159,7 @@ async def get(address: str, path: str) -> str:
 def assert_is_true_for_clients(verdict: TrafficVerdict, stage: Stage) -> None:
     """Compare the first line with what a client of `raftq-leader` sees."""
     is_routed = stage.leader in stage.running and stage.leader in stage.targets and not stage.has_lost_post_renderer
-    if is_routed and not stage.ports.silent:
+    if is_routed and not stage.ports.silent and not stage.proxy_without_leader:
         assert verdict.headline != REACHES_NO_LEADER
         assert "raftq-leader" not in verdict.headline.replace(",", "").split()
     else:

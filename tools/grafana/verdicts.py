@@ -46,6 +46,7 @@ STATES: States = {
     Condition.QUORUM_LOST: ("quorum lost", BAD),
     Condition.NO_LEADER: ("no leader", BAD),
     Condition.NO_LEADER_ENDPOINT: ("no Ready leader", BAD),
+    Condition.PROXY_WITHOUT_LEADER: ("proxy has no leader", BAD),
     Condition.DIRECT_ROUTE_BROKEN: ("direct route broken", BAD),
     Condition.DIRECT_PORT_MISSING: ("direct port missing", BAD),
     _NO_METRICS: ("no metrics", WARNING),

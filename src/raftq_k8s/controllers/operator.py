@@ -15,10 +15,11 @@ from raftq_k8s.controllers.pod_model import LEADER
 from raftq_k8s.controllers.pods import controller as pod_controller
 from raftq_k8s.controllers.pods import readiness
 from raftq_k8s.controllers.pods.readiness import PodReadiness
-from raftq_k8s.controllers.routing import bridge, direct_route, label, role, routed_ports, stale_routes
+from raftq_k8s.controllers.routing import bridge, direct_route, label, proxy_check, role, routed_ports, stale_routes
 from raftq_k8s.controllers.routing.bridge import BridgeController
 from raftq_k8s.controllers.routing.direct_route import DirectRouteController
 from raftq_k8s.controllers.routing.label import LabelController
+from raftq_k8s.controllers.routing.proxy_check import ProxyCheck
 from raftq_k8s.controllers.routing.role import RoutingRole
 from raftq_k8s.controllers.routing.routed_ports import RoutedPorts
 from raftq_k8s.controllers.routing.services import LeaderRoutes
@@ -78,6 +79,12 @@ CORE_CONTROLLERS: Final = (
         permissions="list services",
     ),
     ControllerInfo(
+        proxy_check.setup,
+        watches="The Raft role, and a 2-second timer on the leader",
+        writes="Nothing. It asks the proxy in the leader's pod whether it has a leader to forward to.",
+        permissions="list pods",
+    ),
+    ControllerInfo(
         bridge.setup,
         watches="The Raft role, the agents' pods, and a 12-second timer on the leader",
         writes="The EndpointSlices `NAME-bridge-*`, which keep the former leader in the Services while the label moves",
@@ -127,6 +134,7 @@ class Operator:
         self.readiness = manager.get(PodReadiness)
         self.follows_readiness = settings.follows_readiness
         self.routing_role = manager.get(RoutingRole)
+        self.proxy = manager.get(ProxyCheck).history
         self.bridge = manager.find(BridgeController)
         self.direct_route = manager.find(DirectRouteController)
         self.routed_ports = manager.find(RoutedPorts)

@@ -435,6 +435,7 @@ def fake_operator(leader_services: FakeLeaderServices | None = None) -> SimpleNa
         readiness=FakePodReadiness(),
         routing_role=FakeRoutingRole(),
         replacement=SimpleNamespace(replaced=None),
+        proxy=SimpleNamespace(is_lost=False),
         bridge=None,
         direct_route=FakeDirectRoute(),
         leader_services=leader_services,

@@ -46,6 +46,7 @@ class Stage(NamedTuple):
     has_lost_post_renderer: bool = False
     """Whether an upgrade has deleted the leader Services, and is removing the agents."""
     proxy_drops_clients: bool = False
+    proxy_without_leader: bool = False
     asked: str = B
     """The agent to which the user connects."""
 
@@ -143,6 +144,7 @@ def _parts(stage: Stage, name: str) -> AgentParts:
     operator.readiness.has_lost_api = not has_api
     operator.readiness.endpoints = seen.endpoints if has_api else None
     operator.readiness.health = lambda pod: PodHealth(pod not in seen.unready) if has_api else None
+    operator.proxy.is_lost = leads and stage.proxy_without_leader
     operator.label.pending = False
     operator.label.labelled = {pod: pod in seen.labelled for pod in PODS}
     operator.label.labelled_leaders = len(seen.labelled)

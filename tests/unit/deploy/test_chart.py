@@ -11,11 +11,14 @@ from itertools import chain, count
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 import yaml
 
 from raftq_k8s.config.loader import all_settings
 from raftq_k8s.release import VERSION
+from raftq_k8s.status.verdict.facts import HealthReport
+from raftq_k8s.status.verdict.problems import find_routing_problems
 from tests.support.deploy.rendered_chart import CHART, Deployment, selected
 
 ALL_VALUES = sorted((CHART / "ci").glob("*-values.yaml"))
@@ -122,6 +125,23 @@ def test_helm_test_ends_the_proxy_of_a_service_mesh(
         ("POST", "http://localhost:15020/quitquitquit"),
         ("POST", "http://localhost:4191/shutdown"),
     ]
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_helm_test_fails_while_the_proxy_has_no_leader(
+    deployment: Deployment, monkeypatch: pytest.MonkeyPatch, is_lost: bool
+) -> None:
+    problems = find_routing_problems("raftq-0", HealthReport(proxy_without_leader=is_lost), None)
+    answers = {"leader": {"is_me": True}, "cluster": {"routing_problems": list(problems)}}
+
+    def urlopen(request: urllib.request.Request, timeout: float) -> io.BytesIO:
+        return io.BytesIO(msgspec.json.encode(answers.get(request.full_url.rpartition("/")[2])))
+
+    [container] = deployment.template(leaderPorts=[8080], tests=True).one("Pod")["spec"]["containers"]
+    monkeypatch.setattr(urllib.request, "urlopen", urlopen)
+    monkeypatch.setattr(time, "monotonic", count(0.0, 31.0).__next__)
+    with pytest.raises(OSError, match="raftq-0") if is_lost else nullcontext():
+        exec(container["command"][-1], {})
 
 
 def test_the_chart_can_be_part_of_another(deployment: Deployment) -> None:

@@ -12,6 +12,7 @@ from raftq_k8s.cli.common.suggestions import selected
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints, check_endpoints
 from raftq_k8s.cli.doctor.installation.issue import PodFinding, with_commands
 from raftq_k8s.controllers.handover.decision import StayReason
+from raftq_k8s.controllers.object_names import PROXY_CONTAINER
 from raftq_k8s.controllers.routing.bridge_rules import MAX_SERVICES
 from raftq_k8s.status.verdict import problems
 from raftq_k8s.status.verdict.facts import ClusterView
@@ -142,6 +143,12 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], *, is_diagnosed: 
                 "cannot repair the route (see docs/runbooks/RaftqDirectRouteEmpty.md):"
             )
             return with_commands(advice, [selected().kubectl(f"logs {leader} --container agent")])
+        case problems.PROXY_WITHOUT_LEADER:
+            advice = (
+                "the proxy's log shows the cause, such as a certificate that it cannot verify or a rejected token (see "
+                "docs/runbooks/RaftqProxyDroppingClients.md):"
+            )
+            return with_commands(advice, [selected().kubectl(f"logs {leader} --container {PROXY_CONTAINER}")])
         case _:  # a problem code from a newer version of raftq
             return f"see {_GUIDE}"
 

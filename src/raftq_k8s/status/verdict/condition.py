@@ -8,7 +8,7 @@ from enum import IntEnum
 from typing import Final
 
 from raftq_k8s.status.verdict.facts import MOVING_S, ClusterView
-from raftq_k8s.status.verdict.problems import APPLICATION_UNHEALTHY, find_direct_route_fault
+from raftq_k8s.status.verdict.problems import APPLICATION_UNHEALTHY, PROXY_WITHOUT_LEADER, find_direct_route_fault
 from raftq_k8s.status.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic
 
 TRAFFIC_VALUES: Final = {
@@ -27,6 +27,7 @@ class Condition(IntEnum):
     QUORUM_LOST = 10
     NO_LEADER = 20
     NO_LEADER_ENDPOINT = 30
+    PROXY_WITHOUT_LEADER = 35
     DIRECT_ROUTE_BROKEN = 40
     DIRECT_PORT_MISSING = 50
     LABEL_MISPLACED = 55
@@ -54,6 +55,8 @@ def find_condition(view: ClusterView, *, has_lost_api: bool) -> Condition:
     if not _is_moving(view):
         if view.leader_endpoints == ():
             return Condition.NO_LEADER_ENDPOINT
+        if view.has_problem(PROXY_WITHOUT_LEADER):
+            return Condition.PROXY_WITHOUT_LEADER
         if (fault := find_direct_route_fault(view.direct_route, view.leader)) is not None:
             return Condition.DIRECT_PORT_MISSING if fault.is_partial else Condition.DIRECT_ROUTE_BROKEN
         if view.leader_endpoints not in (None, (view.leader,)):

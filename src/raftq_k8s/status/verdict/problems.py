@@ -14,6 +14,7 @@ POD_NOT_READY: Final = "leader-pod-not-ready"
 APPLICATION_UNHEALTHY: Final = "leader-application-unhealthy"
 NO_ENDPOINT: Final = "no-leader-endpoint"
 DIRECT_ROUTE: Final = "direct-route-broken"
+PROXY_WITHOUT_LEADER: Final = "proxy-without-leader"
 
 _UNREADY_ENDPOINT: Final = (
     "The unready leader gets traffic only from Services with publishNotReadyAddresses, the default of leaderPorts."
@@ -117,3 +118,6 @@ def find_routing_problems(
         yield RoutingProblem(NO_ENDPOINT, _UNREADY_ENDPOINT if health.pod_ready is False else _NO_LABEL)
     elif (fault := find_direct_route_fault(health.direct_route, leader)) is not None:
         yield RoutingProblem(DIRECT_ROUTE, f"The direct route {fault.service} is broken: it {fault.cause}.")
+    if health.proxy_without_leader:
+        message = f"The proxy in {leader} cannot follow the agents, so it drops its clients."
+        yield RoutingProblem(PROXY_WITHOUT_LEADER, message)

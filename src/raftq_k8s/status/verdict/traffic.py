@@ -3,8 +3,9 @@
 1. *No Ready pod has the leader label.* That empties some Services, but not one with `publishNotReadyAddresses` or the
    direct route. The verdict therefore names the fault, and says that traffic reaches no leader only if there is none.
 2. *A Service reaches no leader.* The agents know this only of the direct route. `raftq doctor` reads all Services.
-3. *Traffic reaches another pod, or an unhealthy application,* or the agents cannot tell where it goes.
-4. *A routed port has no listener.* The port may be optional, so this leaves the traffic unknown.
+3. *The proxy in the leader's pod knows no leader,* for example because it cannot verify the agents' certificate.
+4. *Traffic reaches another pod, or an unhealthy application,* or the agents cannot tell where it goes.
+5. *A routed port has no listener.* The port may be optional, so this leaves the traffic unknown.
 
 If the peers form several clusters, the verdict names them instead of any other cause, and is at best `IMPAIRED`.
 """
@@ -20,6 +21,7 @@ from raftq_k8s.status.verdict.facts import ClusterView, Installation, Route
 from raftq_k8s.status.verdict.problems import (
     APPLICATION_UNHEALTHY,
     CLUSTER_REPLACED,
+    PROXY_WITHOUT_LEADER,
     describe_clusters,
     describe_silent_ports,
     find_direct_route_fault,
@@ -97,6 +99,9 @@ def _judge_one_cluster(view: ClusterView | None, installation: Installation) -> 
         return verdict
     if (outage := _judge_routes(view, routes)) is not None:
         return outage
+    if view is not None and view.has_problem(PROXY_WITHOUT_LEADER):
+        cause = f"the proxy in {view.leader} cannot follow the agents"
+        return TrafficVerdict(TrafficState.DOWN, f"{REACHES_NO_LEADER} through the proxy", cause)
     if view is None or verdict.state is not TrafficState.OK:
         return verdict
     if astray := [each for each in routes if set(each.targets) != {view.leader}]:

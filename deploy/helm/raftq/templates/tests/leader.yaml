@@ -3,7 +3,8 @@
 {{- $usesTls := include "raftq.usesTls" (list . .Values.auth.reads) -}}
 {{- $hasApi := include "raftq.hasApiPort" (list . "leader") -}}
 {{- $service := print (include "raftq.name" .) (empty $hasApi | ternary "" "-leader") -}}
-# `helm test` runs this pod. It checks that the Service NAME-leader routes to an agent that reports being the leader.
+# `helm test` runs this pod. It checks that the Service NAME-leader routes to an agent that reports being the leader,
+# and that the leader's proxy follows the agents.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -59,7 +60,8 @@ spec:
           {{- if .Values.tls.publicName }}
           context.load_default_certs()
           {{- else }}
-          context.load_verify_locations(cadata=os.environ["CA"].encode("ascii", "ignore").decode())
+          authorities = os.environ["CA"].encode("ascii", "ignore").decode()
+          context.load_verify_locations(cadata=authorities.replace("-----BEGIN", "\n-----BEGIN"))
           {{- end }}
           urllib.request.install_opener(urllib.request.build_opener(urllib.request.HTTPSHandler(context=context)))
           {{- end }}
@@ -69,16 +71,25 @@ spec:
           {{- if not $hasApi }}
           # NAME-leader is exposed and has no port for the API, so this only checks that there is a leader.
           {{- end }}
-          url = "{{ include "raftq.scheme" (list . .Values.auth.reads) }}://{{ $service }}:{{ .Values.service.port }}/leader"
+          url = "{{ include "raftq.scheme" (list . .Values.auth.reads) }}://{{ $service }}:{{ .Values.service.port }}"
+
+          def get(path):
+              with urllib.request.urlopen(urllib.request.Request(url + path, headers=headers), timeout=5) as answer:
+                  return json.load(answer)
+
           deadline = time.monotonic() + 30
           try:
               while True:
                   try:
-                      with urllib.request.urlopen(urllib.request.Request(url, headers=headers), timeout=5) as answer:
-                          leader = json.load(answer)
-                      if leader[{{ $hasApi | empty | ternary "id" "is_me" | quote }}]:
-                          break
-                      raise OSError(f"{url} reached a pod that is not the leader: {leader}")
+                      leader = get("/leader")
+                      if not leader[{{ $hasApi | empty | ternary "id" "is_me" | quote }}]:
+                          raise OSError(f"{url}/leader reached a pod that is not the leader: {leader}")
+                      {{- if .Values.proxy.ports }}
+                      for problem in get("/v1/cluster")["routing_problems"]:
+                          if problem["code"] == "proxy-without-leader":
+                              raise OSError(f"{problem['message']} Run raftq doctor to find the cause.")
+                      {{- end }}
+                      break
                   except OSError as error:
                       if time.monotonic() > deadline:
                           raise
