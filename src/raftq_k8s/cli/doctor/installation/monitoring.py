@@ -7,14 +7,19 @@ matches no object, and an absent namespace selector only the namespace of the Pr
 The Prometheus Operator rejects the whole PodMonitor if one endpoint is invalid, and records an Event. That Event
 expires, and is not withdrawn after a repair. The usual causes are therefore checked directly, and an Event counts only
 if it is about the current version of the PodMonitor. The operator's rules are in pkg/prometheus/resource_selector.go.
+
+By default, the operator notices a changed Secret only in the namespace of its Prometheus. If it has rejected the
+PodMonitor before the agents wrote their CA and token, it tries again only when an object that it watches changes.
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.common.installations import SIDECAR_LABEL
+from raftq_k8s.cli.common.suggestions import selected
+from raftq_k8s.cli.doctor.installation.issue import with_commands
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import ObjectMeta
 from raftq_k8s.kube.resources import Resource
@@ -112,6 +117,9 @@ def _check_events(monitor: PodMonitor, intervals: Mapping[str, str]) -> Iterator
             continue
         cause = event.get("message", "").split("invalid configuration: ", 1)[-1]
         missing = _MISSING_SECRET.search(cause)
+        if missing and _is_unnoticed_repair(monitor, missing[1], intervals):
+            yield _advise_reload(metadata, missing[1])
+            continue
         is_checked_directly = missing[1] in monitor.secrets if missing else _LONG_TIMEOUT in cause and knows_intervals
         if is_checked_directly:
             continue
@@ -125,6 +133,24 @@ def _check_events(monitor: PodMonitor, intervals: Mapping[str, str]) -> Iterator
         else:
             place = "the PodMonitor" if SIDECAR_LABEL in metadata.labels else "the Helm value monitoring.podMonitor"
             yield _rejected(monitor, cause, f"correct that setting in {place}")
+
+
+def _is_unnoticed_repair(monitor: PodMonitor, secret: str, servers: Collection[str]) -> bool:
+    """Return whether a Secret has its keys by now, and the operator may not watch it. Servers are `NAMESPACE/NAME`."""
+    needed = {key for name, key in secret_keys(monitor.endpoints) if name == secret}
+    is_watched = {each.partition("/")[0] for each in servers} == {monitor.metadata.namespace}
+    return secret in monitor.secrets and needed <= monitor.secrets[secret].keys() and not is_watched
+
+
+def _advise_reload(metadata: ObjectMeta, secret: str) -> Finding:
+    """Return the warning about an unnoticed repair. Its command also outdates the Event, which ends the warning."""
+    found = (
+        f"the Prometheus Operator rejected the PodMonitor {metadata.name} before the Secret {secret} had its keys, and "
+        "may not have noticed them since"
+    )
+    label = selected().kubectl(f"label podmonitor {metadata.name} --overwrite reloaded={metadata.resource_version}")
+    advice = f"change a label, so that the operator reads the Secret again (see {_RUNBOOK}):"
+    return Finding.warning(MONITORING, found, with_commands(advice, [label]))
 
 
 def _rejected(monitor: PodMonitor, cause: str, advice: str) -> Finding:

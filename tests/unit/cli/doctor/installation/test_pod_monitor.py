@@ -129,6 +129,29 @@ async def test_event_is_ignored_after_a_repair_of_another_object(cause):
     assert await states(TOKEN | {"scrapeTimeout": "45s"}, prometheuses=servers, events=[rejection(cause)]) == ["ok"]
 
 
+def elsewhere():
+    server = prometheus(podMonitorNamespaceSelector={})
+    return server | {"metadata": metadata("main", namespace="monitoring")}
+
+
+@pytest.mark.parametrize("cause", [NO_KEY, NO_SECRET])
+@pytest.mark.parametrize("servers", [[elsewhere()], None], ids=["other namespace", "unknown"])
+async def test_key_that_appeared_after_the_rejection_needs_a_new_label(cause, servers):
+    findings = await check(TOKEN, prometheuses=servers, events=[rejection(cause)])
+    [warning] = [each for each in findings if each.state is Severity.WARNING]
+    assert warning.advice.endswith("label podmonitor raftq --overwrite reloaded=812")
+
+
+@pytest.mark.parametrize("events", [[], [rejection(NO_KEY, resourceVersion="811")]], ids=["expired", "labelled"])
+async def test_advice_of_a_new_label_ends_with_the_event(events):
+    assert await states(TOKEN, prometheuses=[elsewhere()], events=events) == ["ok"]
+
+
+async def test_new_label_is_not_advised_while_the_key_is_missing():
+    [finding] = await check(TOKEN, prometheuses=[elsewhere()], secrets=[secret(key="a")], events=[rejection(NO_KEY)])
+    assert "reloaded" not in finding.advice
+
+
 @pytest.mark.parametrize(
     ("cause", "denied"), [(TIMEOUT, {"prometheuses": None}), (NO_KEY, {"secrets": None}), (NO_CONFIG_MAP, {})]
 )
