@@ -111,8 +111,8 @@ CORE_CONTROLLERS: Final = (
     ControllerInfo(
         auth_secret.setup,
         watches="The mounted Secret on a timer, and the loss of the bootstrap record",
-        writes="The Secret `NAME-auth`, and the agent's copy of it",
-        permissions="get, patch secrets; list pods",
+        writes="The Secret `NAME-auth`, the agent's copy of it, and the Event `UnusableCredentials`",
+        permissions="get, patch secrets; list pods; create events",
     ),
 )
 
