@@ -146,6 +146,15 @@ async def test_timeouts_allow_for_a_distant_api_server(api, connect, monkeypatch
         assert await client.get("missing") is None
 
 
+def test_secret_is_read_from_a_distant_api_server(api, connect, monkeypatch):
+    api.delays_s[""] = 0.1
+    remote = connect()
+    api.delays_s[""] = 0.02
+    monkeypatch.setattr("raftq_k8s.cli.kubeconfig.client._TIMEOUT_S", 0.01)
+    remote.find_token()
+    assert remote.token is not None
+
+
 def test_timeouts_allow_for_a_slow_kubelet(api, connect):
     api.delays_s["/portforward"] = 0.2
     assert connect().setup_s >= 0.2
