@@ -182,7 +182,8 @@ async def test_new_installation_serves_tls_that_never_expires_and_keeps_the_key_
 
 @HISTORY.mark
 async def test_cluster_rolls_from_the_release_and_back_and_keeps_its_ca(tmp_path):
-    async with installed(tmp_path, RELEASE, "--auth-reads", "on") as installation:
+    """The release runs without TLS here, so the agents accept plain tokens, as the manual advises for turning it on."""
+    async with installed(tmp_path, RELEASE, "--auth-reads", "on", "--http-tls-only", "off") as installation:
         await installation.roll(None)
         ca = installation.secret("ca.crt")
         await installation.roll(RELEASE)
