@@ -125,7 +125,8 @@ async def test_agent_imports_nothing_for_requests_a_rotation_and_a_failover(tmp_
                 await client.transfer_leadership()
                 kube.end_watches(500)
                 await (await cluster.leader()).kill()
-                await client.put("after", "the failover")
+                async with client.session() as session:  # a plain write to the killed leader has an unknown outcome
+                    await session.put("after", "the failover")
             await next(agent for agent in cluster.agents if agent.running).stop(within_s=5.0)
     assert imports.since_start() == set()
 
