@@ -55,8 +55,10 @@ class PlainRequests:
         """Return a refusal if a client that follows the redirect would send its token to another pod in plain text."""
         if request.secure or not self._refuses_tokens or not self._has_api_token(request):
             return None
-        reason = "this request must go to the leader's pod, which refuses a token in plain text from another pod"
-        return None if is_loopback(URL(location).host or "localhost") else self._refuse(request, reason)
+        if is_loopback(host := URL(location).host or "localhost"):
+            return None
+        reason = f"this request must go to the leader at {host}, which refuses a token in plain text from another pod"
+        return self._refuse(request, reason)
 
     def refused_clients(self) -> tuple[PlainClient, ...]:
         """Return the clients that were refused in the last `REPORTED_FOR_S` seconds."""
