@@ -11,12 +11,14 @@ from contextlib import ExitStack
 from copy import replace
 from types import SimpleNamespace
 
+import aiohttp
 import pytest
 
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.cli.app import run
 from raftq_k8s.cli.common.client_options import make_client, open_cluster
+from raftq_k8s.cli.kubeconfig.client import RemoteClient
 from raftq_k8s.cli.kubeconfig.kubeconfig import ClusterOptions
 from raftq_k8s.cli.remote import release_tls
 from raftq_k8s.cli.remote.release_tls import ReleaseTls, of_whole_release
@@ -24,6 +26,7 @@ from raftq_k8s.cli.remote.release_tokens import ServiceAccountTokens, find_token
 from raftq_k8s.features.singletons.election_controller import Elections
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
+from raftq_k8s.kube.resources import SECRETS
 from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
@@ -138,21 +141,26 @@ def connect(api):
 
 
 async def test_timeouts_allow_for_a_distant_api_server(api, connect, monkeypatch):
-    monkeypatch.setattr("raftq_k8s.client.http._CONNECT_TIMEOUT_S", 0.01)
     api.delays_s[""] = 0.1
     remote = connect()
+    monkeypatch.setattr("raftq_k8s.client.http._CONNECT_TIMEOUT_S", 0.01)
     api.delays_s[""] = 0.02  # longer than each timeout, and far within the allowance on a busy machine too
     async with make_client(remote.servers, None, 0.01, remote=remote) as client:
         assert await client.get("missing") is None
 
 
-def test_secret_is_read_from_a_distant_api_server(api, connect, monkeypatch):
-    api.delays_s[""] = 0.1
-    remote = connect()
-    api.delays_s[""] = 0.02
-    monkeypatch.setattr("raftq_k8s.cli.kubeconfig.client._TIMEOUT_S", 0.01)
-    remote.find_token()
-    assert remote.token is not None
+async def test_api_server_has_the_whole_timeout_to_respond_after_slow_handshakes(api, monkeypatch):
+    connect = aiohttp.TCPConnector.connect
+
+    async def connect_slowly(*arguments, **options):
+        await asyncio.sleep(0.5)
+        return await connect(*arguments, **options)
+
+    monkeypatch.setattr(aiohttp.TCPConnector, "connect", connect_slowly)
+    monkeypatch.setattr("raftq_k8s.cli.kubeconfig.client._TIMEOUT_S", 0.99)
+    api.delays_s[""] = 0.5
+    async with RemoteClient(ClusterOptions(namespace="shop")) as client:
+        assert (await client.get(SECRETS, "raftq-auth")).data
 
 
 def test_timeouts_allow_for_a_slow_kubelet(api, connect):
