@@ -411,11 +411,15 @@ async def test_removed_member_restores_its_copies_if_nobody_else_does(api: FakeK
     await member.client.close()
 
 
-@pytest.mark.parametrize("status", [403, 404, 503])
-async def test_removed_member_does_not_start_with_its_copies(api: FakeKubeApi, member: Member, status: int) -> None:
+@pytest.mark.parametrize(
+    ("status", "left_behind"), [(403, [FENCED_FILE]), (404, [FENCED_FILE]), (503, [FENCED_FILE]), (503, [])]
+)
+async def test_member_with_doubtful_copies_does_not_start_with_them_after_an_error(
+    api: FakeKubeApi, member: Member, status: int, left_behind: list[str]
+) -> None:
     api.refuse = lambda request: status
     member.copy(secret=SHARED, token="revoked")
-    member.stopped_long_ago(FENCED_FILE)
+    member.stopped_long_ago(*left_behind)
     task = asyncio.create_task(member.obtain())
     await api.until(lambda: len(api.requests) > 4 or task.done())
     assert not task.done()
