@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from tests.support.deploy.fake_cluster import fake_cluster
-from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Refused
+from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Refused, environment
 from tests.support.deploy.reused_values import release_chart
 from tests.support.prerequisites import HISTORY
 
@@ -146,6 +146,15 @@ def test_upgrade_that_turns_tls_on_must_accept_the_plain_tokens_of_running_clien
 ) -> None:
     message = refusal(deployment, running(deployment, **NO_TLS), **values)
     assert "`only: false` under `tls`" in message if is_refused else message == ""
+
+
+def test_certificate_in_extra_arguments_needs_plain_tokens_for_the_charts_own_clients(deployment: Deployment) -> None:
+    own: Object = {"extraArgs": ["--http-tls-cert=/mine/tls.crt", "--http-tls-key=/mine/tls.key"]}
+    before = running(deployment, **own)
+    assert refusal(deployment, before, **own) == ""
+    own["auth"] = {"reads": True}
+    assert "tls.secretName" in refusal(deployment, before, **own)
+    assert environment(deployment.template(**own, tls={"only": False}).agent())["RAFTQ_HTTP_TLS_ONLY"] == "off"
 
 
 def test_hardened_installation_keeps_its_certificate(deployment: Deployment) -> None:

@@ -69,7 +69,8 @@ no TLS or do not use the generated CA. Arguments: context, running StatefulSet.
 {{- fail (print
   "tls.only is true and the values name no certificate, but the running agents use one of your own, so a generated CA "
   "would lock out their clients and stop their singletons. To keep your certificate, restore tls.issuerRef or "
-  "tls.secretName. To change to the generated CA, first upgrade with `only: false` under `tls` (docs/tls.md)"
+  "tls.secretName. To change to the generated CA, first upgrade with `only: false` under `tls`, and set it back "
+  "once all clients trust that CA (docs/tls.md)"
 ) -}}
 {{- end -}}
 {{- end -}}

@@ -39,7 +39,7 @@ NOTE: TLS is off, so clients send the API token and the data in plain text. To e
 `tls`{{ if not (include "raftq.usesAuthSecret" .) }}, and name a certificate there{{ end }} (docs/tls.md).
 {{- if hasKey (include "raftq.givenSettings" . | fromJson) "http_tls_cert" }} Also remove --http-tls-cert= from extraArgs.{{ end }}
 {{- end }}
-{{- if and $tls.enabled $tls.acceptsPlainTokens $auth.enabled }}
+{{- if and $tls.enabled $tls.acceptsPlainTokens }}
 
 WARNING: tls.only is false, so the agents accept tokens in plain text from other pods. That may be the reused default of
 an earlier chart. Once those clients use https, delete the value, or upgrade with `--set tls.only=null` (docs/tls.md).
