@@ -57,12 +57,15 @@ for command in sys.argv[1:]:
     words, _, program = command.partition(" -- ")
     line = ["raftq", *words.split(), "--server", url, "--token-file", token, *(["--", program] if program else [])]
     with subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
-        said = (each for each in process.stdout if "https://" in each or "the leader is now" in each)
-        print("refused" if "https://" in next(said, "") else "works")
+        signs = ("https://", "leader is now", "application_mode")  # a refusal, or responses to the proxy and wrapper
+        said = (line for line in process.stdout if any(sign in line for sign in signs))
+        first = next(said, None)
+        print("refused" if "https://" in (first or "") else "works" if first or not process.wait() else "fails")
         process.terminate()
 """
 """Uses the client and each given command with an `http` address and the token, and prints how each attempt ended."""
-COMMANDS = ("data get", "proxy --listen 127.0.0.1:0 --port 7480", "run --election careless -- true")
+COMMANDS = ("data get", "proxy --listen 127.0.0.1:0 --port 7480", "run -- true")
+"""With `--election`, the wrapper would have to be the container's first process."""
 STRANGER = """
 import sys, urllib.error, urllib.request
 for path in ("/v1/data", "/v1/events", "/v1/snapshot", "/v1/status"):

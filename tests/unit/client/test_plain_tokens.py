@@ -65,11 +65,13 @@ async def test_client_asks_again_after_the_agent_has_begun_to_refuse(tmp_path):
         assert not agent.has_seen_plain_token
 
 
-async def test_error_of_a_gateway_is_no_permission_to_send_the_token():
-    async with ScriptedServer(Reply(502), problem(403, "tls-required")) as server:
+@pytest.mark.parametrize("status", [301, 308, 400, 502])
+async def test_redirect_or_error_of_a_gateway_is_no_permission_to_send_the_token(status):
+    reply = Reply(status, headers=(("Location", f"https://raftq.example.org{TLS_PATH}"),))
+    async with ScriptedServer(reply, problem(403, "tls-required")) as server:
         with pytest.raises(RequestRejected):
             await Client(server.url, token=TOKEN).get("key")
-        assert [each.target for each in server.received] == [TLS_PATH, TLS_PATH]
+        assert {each.target for each in server.received} == {TLS_PATH}
 
 
 async def test_service_account_token_is_sent_without_asking(tmp_path):
@@ -103,6 +105,14 @@ async def test_command_fails_without_sending_the_token(tmp_path, capsys, monkeyp
         assert await asyncio.to_thread(run, arguments) != 0
         assert "https://" in "".join(capsys.readouterr())
         assert set(agent.plain_headers) == {QUESTION}
+
+
+async def test_doctor_in_the_agents_pod_leaves_out_a_token_that_the_other_members_would_refuse(tmp_path, capsys):
+    async with remote_agent(tmp_path) as agent:
+        agent.client_address = None
+        await asyncio.to_thread(run, ["doctor", "--server", agent.url, "--token-file", str(tmp_path / "token")])
+        assert ("/v1/cluster", "") in agent.plain_headers
+        assert {path for path, header in agent.plain_headers if header} == {TLS_PATH}
 
 
 async def test_proxy_fails_without_sending_the_token(tmp_path):
