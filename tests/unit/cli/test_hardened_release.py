@@ -163,6 +163,12 @@ async def test_api_server_has_the_whole_timeout_to_respond_after_slow_handshakes
         assert (await client.get(SECRETS, "raftq-auth")).data
 
 
+def test_agents_report_their_tls_settings_through_a_distant_api_server(api, connect, monkeypatch):
+    monkeypatch.setattr(release_tls, "_TIMEOUT_S", 0.01)
+    api.delays_s = {"/pods": 0.2, "reviews": 0.2, "/portforward": 0.02}
+    assert connect().has_ca
+
+
 def test_timeouts_allow_for_a_slow_kubelet(api, connect):
     api.delays_s["/portforward"] = 0.2
     assert connect().setup_s >= 0.2
@@ -350,7 +356,7 @@ def test_report_of_a_namespace_without_pods_asks_no_agent_on_this_machine(api, t
     ids=["without TLS", "with TLS", "down", "too late"],
 )
 def test_tls_is_used_only_if_every_responding_agent_serves_it(monkeypatch, delay_s, second, is_enabled):
-    async def ask(http, name, listen):
+    async def ask(http, name, listen, timeout_s):
         if name == "raftq-0":
             return ReleaseTls(enabled=True)
         await asyncio.sleep(delay_s)
