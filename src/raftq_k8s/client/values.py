@@ -2,7 +2,7 @@
 
 JSON has no tuple, `UUID` or integer key. A program that stored one would get a list or a string back, and a test such
 as `seat in taken` would silently be false. Such a value is accepted only if a type that its reader has named restores
-it. A dataclass is always accepted, with all its fields, because its reader can name the class.
+it. A dataclass is always accepted, whatever its fields hold, because its reader can name the class.
 """
 
 from collections.abc import Iterable
@@ -29,6 +29,16 @@ _REMEDIES = (
     (bytes | bytearray | memoryview, "base64 text", "a string, or for JSON such as found.text, msgspec.Raw(value)"),
     (object, "a string", "msgspec.to_builtins(value)"),  # dates, times and durations
 )
+_KEY_REMEDIES = (
+    (Enum, "str(key.value)"),
+    (bool, "str(int(key))"),
+    (int | float | UUID | Decimal, "str(key)"),
+    (object, "msgspec.to_builtins(key)"),  # `str` would differ from the keys that are already stored
+)
+_NAME_A_TYPE = (
+    "In a function of State, you can instead first read this key with a type that restores it, as in "
+    "data.get(key, type=dict[int, UUID])"
+)
 
 
 class _Mismatch(NamedTuple):
@@ -49,16 +59,18 @@ def encode_for_write(value: Any, kinds: Iterable[Any] = ()) -> bytes:
         return encode_unchecked(value)
     text = encode_value(value)
     mismatch = _find_mismatch(value, None)
+    hint = _NAME_A_TYPE
     for kind in kinds:
         if mismatch is None:
             break
         try:
             read = msgspec.json.decode(text, type=kind)
-        except msgspec.ValidationError, TypeError:  # the caller may be changing the key's type
+        except (msgspec.ValidationError, TypeError) as error:  # the caller may be changing the key's type
+            hint = f"The type {kind!r}, with which this call has read the key, does not fit the value: {error}"
             continue
         mismatch = _find_mismatch(value, read)
     if mismatch is not None:
-        raise TypeError(_describe(mismatch))
+        raise TypeError(_describe(mismatch, hint))
     return text
 
 
@@ -115,7 +127,7 @@ def _comes_back(value: object, read: object) -> bool:
     return type(value) is type(read) or value == read
 
 
-def _describe(mismatch: _Mismatch) -> str:
+def _describe(mismatch: _Mismatch, hint: str) -> str:
     part, is_key, path = mismatch
     name = type(part).__name__
     where = f" {'in' if is_key else 'at'} {path}" if path else ""
@@ -124,9 +136,5 @@ def _describe(mismatch: _Mismatch) -> str:
     result, remedy = next(texts for kind, *texts in _REMEDIES if isinstance(part, kind))
     if is_key:
         name, result = f"key {part!r:.60}", "a string"
-        remedy = "str(key.value)" if isinstance(part, Enum) else "str(key)"
-    return (
-        f"the {name}{where} would come back as {result}, and no longer be equal: store and compare {remedy}. In a "
-        "function of State, you can instead first read this key with a type that restores it, as in "
-        "data.get(key, type=dict[int, UUID])"
-    )
+        remedy = next(text for kind, text in _KEY_REMEDIES if isinstance(part, kind))
+    return f"the {name}{where} would come back as {result}, and no longer be equal: store and compare {remedy}. {hint}"

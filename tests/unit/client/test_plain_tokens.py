@@ -16,7 +16,7 @@ from raftq_k8s.wrapper.agents import AgentsClient, ElectionRequestRefused
 from raftq_k8s.wrapper.election_client import ElectionRequest
 from raftq_k8s.wrapper.sidecar_client import ApplicationClient, LocalAgentUnavailable
 from tests.support.api.remote_agent import ACCOUNT_TOKEN, TOKEN, remote_agent
-from tests.support.api.scripted_server import Reply, ScriptedServer, problem
+from tests.support.api.scripted_server import Reply, ScriptedServer, json_reply, problem
 
 QUESTION = TLS_PATH, PLACEHOLDER["Authorization"]
 
@@ -88,13 +88,15 @@ async def test_address_without_a_scheme_uses_tls_if_a_ca_is_given(tmp_path, argu
         assert agent.plain_headers == []
 
 
-@pytest.mark.parametrize(("only", "asks_leader"), [(None, False), (False, True)])
-async def test_members_stays_with_the_local_agent_if_the_leader_would_refuse_the_token(tmp_path, only, asks_leader):
-    async with remote_agent(tmp_path, only=only) as agent, ScriptedServer(problem(503, "no-leader")) as leader:
+@pytest.mark.parametrize("needs_token", [False, True])
+async def test_members_asks_the_leader_without_a_token_that_it_would_refuse(tmp_path, needs_token):
+    reply = problem(401, "token-missing") if needs_token else json_reply(200, {"members": []})
+    async with remote_agent(tmp_path) as agent, ScriptedServer(reply) as leader:
         agent.client_address = None
         agent.api.node.set_status(leader_http=leader.url.removeprefix("http://"))
-        assert await Client(agent.url, token=TOKEN).members()
-        assert bool(leader.received) == asks_leader
+        is_from_local_agent = bool(await Client(agent.url, token=TOKEN).members())
+        assert is_from_local_agent == needs_token
+        assert [each.headers["authorization"] for each in leader.received] == [""]
 
 
 @pytest.mark.parametrize("words", ["data get", "status", "doctor", "bench puts"])

@@ -90,14 +90,26 @@ def test_value_that_would_come_back_unequal_is_refused_with_a_remedy_that_works(
     assert encode_for_write(eval(remedy)) == stored
 
 
-@pytest.mark.parametrize("key", [7, 1.5, ANN, Level.LOW, Colour.RED, date(2030, 1, 1)], ids=repr)
-def test_key_that_is_not_a_string_is_refused_with_a_remedy_that_stores_the_same_json(key):
-    remedy = "str(key.value)" if isinstance(key, enum.Enum) else "str(key)"
+@pytest.mark.parametrize(
+    ("key", "remedy"),
+    [
+        *((key, "str(key)") for key in (7, 1.5, ANN)),
+        *((key, "str(key.value)") for key in (Level.LOW, Colour.RED)),
+        *((key, "msgspec.to_builtins(key)") for key in (datetime(2030, 1, 1, tzinfo=UTC), timedelta(1), b"a")),
+    ],
+    ids=repr,
+)
+def test_key_that_is_not_a_string_is_refused_with_a_remedy_that_stores_the_same_json(key, remedy):
     for nested in nestings({"a": 1, key: 2}):
         with pytest.raises(TypeError) as refusal:
             encode_for_write(nested)
         assert remedy in str(refusal.value)
     assert encode_for_write({eval(remedy): 2}) == msgspec.json.encode({key: 2})
+
+
+def test_value_that_does_not_fit_the_named_type_is_refused_with_that_cause():
+    with pytest.raises(TypeError, match="Expected `int`, got `str`"):
+        encode_for_write({("A", "7")}, [set[tuple[str, int]]])
 
 
 @pytest.mark.parametrize(
