@@ -14,6 +14,7 @@ from tests.soak.checked_clients import CheckedClients
 from tests.support import timeouts
 from tests.support.cluster.cluster_access import HTTP_PORT, Object, Place, run
 from tests.support.cluster.raftq_release import Release
+from tests.support.cluster.tls_access import TlsAccess
 from tests.support.cluster.web_example import PatientVisitors
 from tests.support.deploy.own_statefulset import STORE, store_chart
 from tests.support.deploy.rendered_chart import parse
@@ -174,7 +175,8 @@ class User:
         assert not any(counts[each] for each in services), f"{step}: {failed_at}\n{self.release.watch.story()}"
 
     def expose_agents(self) -> Place:
-        """Create a Service of all agents, and return its address."""
+        """Create a Service of all agents, and return its address. Their certificates do not have its name."""
+        self.release.client_access = TlsAccess(self.release.access, self.release.ca, "localhost")
         spec = {"selector": self.release.get("service", OWN)["spec"]["selector"], "ports": [{"port": HTTP_PORT}]}
         service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": AGENTS}, "spec": spec}
         self.release.kubectl("create", "--filename=-", feed=json.dumps(service))
