@@ -633,6 +633,10 @@ spec:
           value: /data/raftq.tls.pem
         - name: RAFTQ_HTTP_TLS_CA
           value: /data/raftq.ca.crt
+        - name: RAFTQ_NAMESPACE_CANDIDATE_LIMIT
+          value: '200'
+        - name: RAFTQ_NAMESPACE_ELECTION_LIMIT
+          value: '100'
         - name: RAFTQ_LOG_FORMAT
           value: json
         - name: RAFTQ_LOG_LEVEL
@@ -697,7 +701,9 @@ spec:
 
             allow_anonymous true
 
-            retain_available false'
+            retain_available false
+
+            max_qos 0'
         image: docker.io/library/eclipse-mosquitto:2
         lifecycle:
           preStop:

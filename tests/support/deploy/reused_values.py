@@ -24,10 +24,14 @@ def release_chart() -> Path:
     return source_of(RELEASE) / "deploy" / "helm" / "raftq"
 
 
-def copy_with_reused_values(copy: Path, without: Iterable[str] = ()) -> Path:
-    """Copy the current chart with the defaults of the latest release, except for the dotted keys in `without`."""
+CHANGED_DEFAULTS = ("tls.only", "limits.namespaceElections", "limits.namespaceCandidates")
+"""The keys whose reused defaults differ from today's, as the changelog says."""
+
+
+def copy_with_reused_values(copy: Path, without: Iterable[str] = (), reset: Iterable[str] = CHANGED_DEFAULTS) -> Path:
+    """Copy the current chart with the defaults of the latest release, except for the dotted keys in both lists."""
     defaults = yaml.safe_load((release_chart() / "values.yaml").read_text())
-    for key in without:
+    for key in (*reset, *without):
         parent, _, name = key.rpartition(".")
         del (defaults[parent] if parent else defaults)[name]
     (copy_with_notes(copy) / "values.yaml").write_text(yaml.safe_dump(defaults))

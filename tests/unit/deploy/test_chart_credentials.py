@@ -64,17 +64,18 @@ def test_agents_without_tls_need_tls_or_consent_to_give_the_job_their_token(depl
     before = released(deployment, **NO_TLS)
     message = refusal(deployment, before, **BACKUP, **NO_TLS)
     assert "`enabled: true` under `tls`" in message
+    assert "`only: false` under `tls`" in message
     assert "`--http-tls-cert=`" in message
-    assert refusal(deployment, before, **BACKUP, tls={"enabled": True}) == ""
+    assert refusal(deployment, before, **BACKUP, tls={"enabled": True, "only": False}) == ""
     assert refusal(deployment, before, **BACKUP, **NO_TLS, **PLAIN_TEXT) == ""
-    assert refusal(deployment, before, **BACKUP) == ""
+    assert refusal(deployment, before, **BACKUP, tls={"only": False}) == ""
 
 
 def test_own_secrets_need_a_certificate_or_consent_to_give_the_job_its_token(deployment: Deployment) -> None:
     values = BACKUP | OWN_SECRETS
     before = released(deployment, **OWN_SECRETS)
     assert "tls.secretName" in refusal(deployment, before, **values)
-    assert refusal(deployment, before, **values, **OWN_CERTIFICATE) == ""
+    assert refusal(deployment, before, **values, tls=OWN_CERTIFICATE["tls"] | {"only": False}) == ""
     assert refusal(deployment, before, **values, **PLAIN_TEXT) == ""
 
 

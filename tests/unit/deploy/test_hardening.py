@@ -70,8 +70,6 @@ def test_hardened_values_add_exactly_these_settings(deployment: Deployment) -> N
         "RAFTQ_ADMIN_TOKEN_FILE": "/data/raftq.admin-token",
         "RAFTQ_METRICS_TOKEN_FILE": "/data/raftq.metrics-token",
         "RAFTQ_POD_TOKEN_REVIEW": "on",
-        "RAFTQ_NAMESPACE_ELECTION_LIMIT": "100",
-        "RAFTQ_NAMESPACE_CANDIDATE_LIMIT": "200",
         "RAFTQ_NAMESPACE_JOIN_LIMIT": "100",
         "RAFTQ_CLIENT_REQUEST_LIMIT": "50",
         "RAFTQ_CLIENT_CONNECTION_LIMIT": "64",
@@ -91,7 +89,8 @@ def test_hardened_values_can_be_added_to_reused_ones(
 
 def test_large_limit_is_passed_as_a_whole_number(deployment: Deployment) -> None:
     given = environment(deployment.template(limits={"namespaceElections": 1_000_000}).agent())
-    assert {name: given[name] for name in given if "LIMIT" in name} == {"RAFTQ_NAMESPACE_ELECTION_LIMIT": "1000000"}
+    limits = {name: given[name] for name in given if "LIMIT" in name}
+    assert limits == {"RAFTQ_NAMESPACE_ELECTION_LIMIT": "1000000", "RAFTQ_NAMESPACE_CANDIDATE_LIMIT": "200"}
 
 
 def test_agents_and_prometheus_read_the_users_secrets(deployment: Deployment) -> None:

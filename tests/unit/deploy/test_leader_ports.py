@@ -245,7 +245,7 @@ def test_exposed_route_has_no_port_of_the_agents(
     assert (numbers(chart, "raftq-leader"), numbers(chart, "raftq-leader-direct")) == (leader, direct)
     assert numbers(chart, "raftq") == [7480]
     script = chart.one("Pod")["spec"]["containers"][0]["command"][-1]
-    assert ("//raftq-leader:7480/" if 7480 in leader else "//raftq:7480/") in script
+    assert ('//raftq-leader:7480"' if 7480 in leader else '//raftq:7480"') in script
 
 
 def test_followers_service_never_leads_to_the_proxy(deployment: Deployment) -> None:

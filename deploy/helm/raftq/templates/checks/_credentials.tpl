@@ -107,8 +107,8 @@ nothing is installed, or if the running agents serve TLS. An empty http_tls_cert
 {{- $remedy = "remove that setting, and name your certificate in tls.secretName" -}}
 {{- end -}}
 {{- fail (printf (print
-  "the backup job needs the API token, and would send it in plain text, because %s. To encrypt it, %s. Clients that "
-  "use http keep working. To accept plain text instead, add `--http-tls-cert=` to extraArgs, which states that the "
+  "the backup job needs the API token, and would send it in plain text, because %s. To encrypt it, %s. With `only: "
+  "false` under `tls`, clients that use http keep working. To accept plain text instead, add `--http-tls-cert=` to extraArgs, which states that the "
   "agents have no certificate (docs/tls.md#turn-tls-off-or-on)"
 ) $cause $remedy) -}}
 {{- end -}}

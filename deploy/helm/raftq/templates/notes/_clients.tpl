@@ -42,7 +42,7 @@ NOTE: TLS is off, so clients send the API token and the data in plain text. To e
 {{- if and $tls.enabled $tls.acceptsPlainTokens }}
 
 WARNING: tls.only is false, so the agents accept tokens in plain text from other pods. That may be the reused default of
-an earlier chart. Once those clients use https, delete the value, or upgrade with `--set tls.only=null` (docs/tls.md).
+an earlier chart. Once those clients use https, apply your values file without that value (docs/tls.md).
 {{- end }}
 {{- if and .Values.rbac.cli.create (not .Values.rbac.cli.subjects) }}
 
