@@ -266,6 +266,7 @@ async def test_status_has_the_health_of_the_pod(http: ClientSession) -> None:
         "handover_blocked": None,
         "closed_port": None,
         "ports": None,
+        "proxy_without_leader": False,
         "outage": None,
         "direct_route": {
             "service": "raftq-leader-direct",

@@ -566,7 +566,7 @@ async def test_leader_restores_the_record_and_the_secret_15_seconds_after_helm_h
     """The mounted Secret keeps its values, because the kubelet needs a minute or two to update it."""
     now = 0.0
     monkeypatch.setattr(f"raftq_k8s.{LOGGER}.loop_time", lambda: now)
-    credentials = {"secret": "s", "token": "t"}
+    credentials = {"secret": "sixteen-characters", "token": "t"}
     api.create_secret("raftq-auth", **credentials)
     for key, value in credentials.items():
         (tmp_path / key).write_text(value)
