@@ -109,12 +109,12 @@ async def test_command_fails_without_sending_the_token(tmp_path, capsys, monkeyp
         assert set(agent.plain_headers) == {QUESTION}
 
 
-async def test_doctor_in_the_agents_pod_leaves_out_a_token_that_the_other_members_would_refuse(tmp_path, capsys):
+async def test_doctor_in_the_agents_pod_uses_tls_because_the_other_members_would_refuse_its_token(tmp_path, capsys):
     async with remote_agent(tmp_path) as agent:
         agent.client_address = None
         await asyncio.to_thread(run, ["doctor", "--server", agent.url, "--token-file", str(tmp_path / "token")])
-        assert ("/v1/cluster", "") in agent.plain_headers
-        assert {path for path, header in agent.plain_headers if header} == {TLS_PATH}
+        assert ("/v1/cluster", "GET", 200) in agent.api.requests.counts
+        assert {path for path, _ in agent.plain_headers} == {TLS_PATH}
 
 
 async def test_proxy_fails_without_sending_the_token(tmp_path):

@@ -155,6 +155,8 @@ def test_certificate_in_extra_arguments_needs_plain_tokens_for_the_charts_own_cl
     assert refusal(deployment, before, **own) == ""
     own["auth"] = {"reads": True}
     assert "tls.secretName" in refusal(deployment, before, **own)
+    referenced = [{"name": "RAFTQ_HTTP_TLS_CERT", "valueFrom": {"configMapKeyRef": {"name": "mine", "key": "path"}}}]
+    assert "tls.secretName" in refusal(deployment, before, auth=own["auth"], extraEnv=referenced)
     assert environment(deployment.template(**own, tls={"only": False}).agent())["RAFTQ_HTTP_TLS_ONLY"] == "off"
 
 
