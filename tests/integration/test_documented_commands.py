@@ -69,6 +69,7 @@ export TOKEN=none
 """
 PREPARED = {
     "docs/backup.md": "raftq data put saved 1  # an empty backup is refused",
+    "docs/tls.md": "touch raftq-ca.crt new-ca.crt",
     "docs/keep-state.md": "export TMPDIR=/tmp",
     "docs/data.md": "raftq transfer raftq-0 || true  # a transaction with a term needs the leader",
     "docs/http.md": "raftq transfer raftq-0 || true  # so that it can be transferred to raftq-2",

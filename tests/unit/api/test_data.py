@@ -405,3 +405,19 @@ async def test_shared_cache_serves_no_old_read_of_a_large_value(http: ClientSess
     await http.put("/v1/data/b", data=large)
     async with http.get("/v1/data") as response:
         assert response.headers["Cache-Control"] == "no-cache"
+
+
+@pytest.mark.parametrize("order", ["name", "-name"])
+@pytest.mark.parametrize(("names", "after"), [(["a", "b"], ""), (["", "a", "b"], None)])
+async def test_paging_starts_with_an_empty_cursor_and_ends_despite_an_empty_key(
+    http: ClientSession, order: str, names: list[str], after: str | None
+) -> None:
+    async with http.put("/v1/data", json=dict.fromkeys(names, 1)) as response:
+        assert response.status == 200
+    found: list[str] = []
+    for _ in range(5):
+        query = {"prefix": "", "order": order, "limit": "1"} | ({} if after is None else {"after": after})
+        async with http.get("/v1/data", params=query) as response:
+            found += (await response.json())["keys"]
+        after = found[-1]
+    assert found == sorted(names, reverse=order == "-name")

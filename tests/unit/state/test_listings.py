@@ -5,7 +5,6 @@ from itertools import chain
 
 import pytest
 
-from raftq_k8s.client.listings import request_for
 from raftq_k8s.state import cow_map, listings
 from raftq_k8s.state.cow_map import MAX_PACKED_BYTES, CowMap, FrozenMap
 from raftq_k8s.state.listings import Listing
@@ -46,16 +45,16 @@ def test_random_listings_match_a_sorted_dict(monkeypatch, seed):
         after = order and rng.choice([None, "", prefix, random_name(rng), prefix + random_name(rng)])
         fields = prefix, rng.choice([None, 0, 1, 2, 50, 51, 10**19]), order, after
         expected = listed(model, *fields)
-        found = chain.from_iterable(Listing(*fields).search(keys))
+        listing = Listing(*fields).without_empty_cursor()
+        found = chain.from_iterable(listing.search(keys))
         assert [(key, (value, revision)) for key, value, revision in found] == expected, fields
-        assert Listing(*fields).select(model) == [key for key, _ in expected], fields
+        assert listing.select(model) == [key for key, _ in expected], fields
 
 
 @pytest.mark.parametrize(("order", "first"), [(None, "a/000000"), ("name", "a/000000"), ("-name", "a/000002")])
 def test_empty_after_gives_the_first_page(order, first):
-    listing = Listing("a/", 1, order, "")
+    listing = Listing("a/", 1, order, "").without_empty_cursor()
     assert [key for key, _, _ in chain.from_iterable(listing.search(numbered(3)))] == [first]
-    assert "after" not in request_for(listing, "local").query  # so the agent's version does not matter
 
 
 @pytest.mark.parametrize("limit", [50, None])
