@@ -164,6 +164,7 @@ async def test_recreated_cluster_is_followed_without_polling(monkeypatch):
         await stream.write(f"event: leader\ndata: {json.dumps(announcements.pop(0))}\n\n".encode())
         if not announcements:
             await asyncio.Event().wait()
+        await asyncio.sleep(0.05)  # a stream that has lasted for a while is no sign of a failing agent
         return stream
 
     runner = web.ServerRunner(web.Server(announce_once, handler_cancellation=True))
