@@ -11,10 +11,10 @@ A refusal comes after the token has crossed the network. raftq's own clients the
 
 from typing import Final
 
-from aiohttp import hdrs, web
+from aiohttp import web
 from yarl import URL
 
-from raftq_k8s.api.auth import Authorizer
+from raftq_k8s.api.auth import Authorizer, bearer_token
 from raftq_k8s.api.client_connections import client_address
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.tls import HttpTls
@@ -67,13 +67,13 @@ class PlainRequests:
         return tuple(each for each in clients if each.refused_s_ago < REPORTED_FOR_S)
 
     def _has_api_token(self, request: web.BaseRequest) -> bool:
-        token = _bearer_token(request)
+        token = bearer_token(request) or ""
         return bool(token) and (not is_service_account_token(token) or self._auth.is_own_token(token))
 
     def _refuse(self, request: web.BaseRequest, reason: str) -> Problem:
         now = loop_time()
         address = _remote_address(request)
-        is_exposed = address is not None and self._auth.is_own_token(_bearer_token(request))
+        is_exposed = address is not None and self._auth.is_own_token(bearer_token(request) or "")
         last_at, was_exposed = self._refused.pop(address, (now, False))
         self._refused[address] = now, is_exposed or (was_exposed and now - last_at < REPORTED_FOR_S)
         if len(self._refused) > MAX_CLIENTS:
@@ -86,8 +86,3 @@ def _remote_address(request: web.BaseRequest) -> str | None:
     """Return the client's IP address, or `None` if the connection began in this agent's pod."""
     address = client_address(request.get_extra_info("peername"), request.get_extra_info("sockname"))
     return None if address is None or is_loopback(address) else address
-
-
-def _bearer_token(request: web.BaseRequest) -> str:
-    scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
-    return token if scheme.lower() == "bearer" else ""

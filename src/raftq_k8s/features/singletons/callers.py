@@ -12,9 +12,9 @@ therefore never counts a follower as a client. `election_controller.py` applies 
 from collections import Counter
 from typing import Final
 
-from aiohttp import hdrs, web
+from aiohttp import web
 
-from raftq_k8s.api.auth import Access, Authorizer
+from raftq_k8s.api.auth import Access, Authorizer, bearer_token
 from raftq_k8s.api.client_connections import client_address
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.rate_limit import RateLimit
@@ -105,8 +105,8 @@ class Callers:
 
 def _service_account_token(request: web.BaseRequest) -> str | None:
     """Return the request's bearer token if it has the form of a JSON Web Token."""
-    scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
-    return token.strip() if scheme.lower() == "bearer" and token.count(".") == 2 else None
+    token = bearer_token(request)
+    return token.strip() if token is not None and token.count(".") == 2 else None
 
 
 def _invalid(reason: str) -> Problem:
