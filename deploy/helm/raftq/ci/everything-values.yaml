@@ -13,6 +13,7 @@ nofailover: [0, 4]
 leaderPriority: {1: 10, 2: 5}
 leaderZone: zone-1
 leaseReads: true
+expireKeys: {order/: 1h, "session:": 30d}
 log:
   format: plain
   level: debug
