@@ -7,6 +7,8 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from itertools import chain, count
 from typing import Any
 
+from msgspec import UnsetType
+
 from raftq_k8s.client import errors
 from raftq_k8s.client.models import KeyValues, Value
 from raftq_k8s.client.sessions import Condition, Delete, Put, encode_transaction, prefixes_to_send
@@ -54,7 +56,9 @@ class MemoryStore:
         found = chain.from_iterable(listing.search(keys))
         return KeyValues(revision, {key: Value(text, changed) for key, text, changed in found})
 
-    async def transact(self, operations: Sequence[Put | Delete], conditions: Sequence[Condition], term: int) -> None:
+    async def transact(
+        self, operations: Sequence[Put | Delete], conditions: Sequence[Condition], term: int | UnsetType
+    ) -> None:
         await asyncio.sleep(0)
         if len(encode_transaction(operations, conditions, term)) > _BODY_LIMIT_BYTES:
             detail = f"the request body exceeds the limit of {_BODY_LIMIT_BYTES} bytes"

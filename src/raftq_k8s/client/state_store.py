@@ -10,6 +10,7 @@ from typing import Protocol
 from urllib.parse import urlsplit
 
 import msgspec
+from msgspec import UnsetType
 
 from raftq_k8s.client import errors
 from raftq_k8s.client.client import Client
@@ -42,7 +43,7 @@ class Store(Protocol):
     async def keys(self, listing: Listing) -> KeyValues: ...
 
     async def transact(
-        self, operations: Sequence[Put | Delete], conditions: Sequence[Condition], term: int
+        self, operations: Sequence[Put | Delete], conditions: Sequence[Condition], term: int | UnsetType
     ) -> None: ...
 
 
@@ -80,7 +81,7 @@ class AgentStore:
         self._is_local = is_loopback(urlsplit(response.server).hostname or "")
         if leader.is_me:
             return leader.term
-        remedy = f"send the request to {leader.id}"
+        remedy = f"make this call in the pod of {leader.id}, or use State(leader_only=False) if it lists no keys"
         if not self._is_local:
             remedy = f"{leader.id} leads, and State needs the agent in this pod, at localhost, not a Service's address"
         message = f"the agent at {response.server} is not the leader: {remedy}"
@@ -88,14 +89,17 @@ class AgentStore:
         raise errors.NotLeaderInTerm(message, problem)
 
     async def get(self, key: str) -> Value | None:
+        # A follower can lag, and each run with an outdated value would cost the cluster a rejected write to disk.
         with self._requesting():
-            return await self._client.get(key, consistency="local")
+            return await self._client.get(key, consistency="local" if self._term else "linearizable")
 
     async def keys(self, listing: Listing) -> KeyValues:
         with self._requesting():
             return await self._client.keys(**msgspec.structs.asdict(listing), consistency="local")
 
-    async def transact(self, operations: Sequence[Put | Delete], conditions: Sequence[Condition], term: int) -> None:
+    async def transact(
+        self, operations: Sequence[Put | Delete], conditions: Sequence[Condition], term: int | UnsetType
+    ) -> None:
         try:
             with self._requesting():
                 await self._client.transact(operations, conditions, term=term)

@@ -1,6 +1,7 @@
 """`State` in memory: listings, types, conflicts and synchronous calls. `test_client_state.py` uses a real agent."""
 
 import asyncio
+import contextlib
 import contextvars
 import dataclasses
 import sys
@@ -12,7 +13,7 @@ from uuid import UUID, uuid4
 import msgspec
 import pytest
 
-from raftq_k8s.client import Client, Delete, NotLeaderInTerm, Put, State, StateData, StorageFull
+from raftq_k8s.client import Client, Delete, NotLeaderInTerm, Put, RequestOutcomeUnknown, State, StateData, StorageFull
 from raftq_k8s.client.http import HttpResponse
 from raftq_k8s.client.state_memory import _BODY_LIMIT_BYTES, MemoryStore
 from raftq_k8s.client.state_store import _warn_once_of_remote_agent
@@ -456,6 +457,89 @@ async def test_full_document_refuses_a_write_in_memory():
     state._store._document.limit_bytes = len('{"job/0":0}')
     with pytest.raises(StorageFull):
         await state.run(count)
+
+
+# ----------------------------------------------------------------------------------------------------------- followers
+
+
+def state_of_any_pod(*, leads):
+    """Return a `State` with `leader_only=False`. Its store's `leads` tells whether the pod is the leader."""
+    state = State(Client(), timeout_s=timeouts.CONDITION_S, leader_only=False)
+    store = state._store = state_with()._store
+    store.leads = leads
+
+    async def term():
+        if not store.leads:
+            raise NotLeaderInTerm("a-1 leads")
+        return 1
+
+    async def transact(operations, conditions, sent_term):
+        if sent_term is not msgspec.UNSET:
+            await term()
+        await MemoryStore.transact(store, operations, conditions, sent_term)
+
+    store.term = term
+    store.transact.side_effect = transact
+    return state
+
+
+async def list_jobs(data):
+    data.put("listed", list(await data.keys("job/")))
+
+
+async def list_jobs_and_catch_the_error(data):
+    data.put("listed", [])
+    with contextlib.suppress(NotLeaderInTerm):
+        await data.keys("job/")
+
+
+@pytest.mark.parametrize("listing", [list_jobs, list_jobs_and_catch_the_error])
+async def test_follower_refuses_only_the_call_that_lists_keys_and_sends_no_transaction_for_it(listing, monkeypatch):
+    monkeypatch.setattr("raftq_k8s.client.state._MAX_COLLECTING_S", timeouts.CONDITION_S)
+    state = state_of_any_pod(leads=False)
+    with pytest.raises(NotLeaderInTerm):
+        await state.run(listing)
+    first, refused, last = await asyncio.gather(*map(state.run, [count, listing, count]), return_exceptions=True)
+    assert (first, type(refused), last) == (1, NotLeaderInTerm, 2)
+    assert (state._store.keys.call_count, state._store.transact.call_count) == (0, 1)
+    assert await state._store.get("listed") is None
+
+
+async def test_handover_during_a_transaction_fails_only_the_call_that_lists_keys():
+    state = state_of_any_pod(leads=True)
+
+    async def count_and_hand_over(data):
+        state._store.leads = False
+        return await count(data)
+
+    listed, counted = await asyncio.gather(*map(state.run, [list_jobs, count_and_hand_over]), return_exceptions=True)
+    assert (type(listed), counted) == (NotLeaderInTerm, 1)
+    assert await state._store.get("listed") is None
+    state._store.leads = True
+    await state.run(list_jobs)
+    assert (await state._store.get("listed")).value == []
+
+
+@pytest.mark.parametrize("raises", [False, True])
+async def test_follower_confirms_the_reads_of_a_call_that_writes_nothing(raises):
+    state = state_of_any_pod(leads=False)
+
+    async def read(data):
+        if (found := await data.get("n")) is None:
+            await edit(state, Put("n", 1))
+            if raises:
+                raise LookupError
+        return found
+
+    assert await state.run(read) == 1
+
+
+async def test_follower_does_not_repeat_a_call_whose_outcome_is_unknown():
+    state = state_of_any_pod(leads=False)
+    state._store.transact.side_effect = RequestOutcomeUnknown("the leader has died")
+    with pytest.raises(RequestOutcomeUnknown):
+        await state.run(count)
+    assert state._store.transact.call_count == 1
 
 
 # --------------------------------------------------------------------------------------------------- synchronous calls
