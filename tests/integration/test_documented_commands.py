@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 from functools import partial
+from itertools import chain, repeat
 from pathlib import Path
 from unittest.mock import DEFAULT, AsyncMock, Mock
 from uuid import uuid4
@@ -17,7 +18,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
-from raftq_k8s.client import Client, NotLeaderInTerm, State, Unauthorized, Unavailable
+from raftq_k8s.client import Client, NotLeaderInTerm, State, StorageFull, Unauthorized, Unavailable
 from tests.support import processes
 from tests.support.agents.forked_shell_command import forked_raftq
 from tests.support.agents.http_tls import HttpCertificate
@@ -262,7 +263,7 @@ async def test_loop_over_watch_leader_survives_an_agent_that_starts_late_and_res
 
 @pytest.fixture
 def queue_of_the_guide():
-    names = {"State": State}
+    names = {"State": State, "raftq": Client()}
     exec("\n".join(python_of("docs/keep-state.md")[1:]), names)
     return names
 
@@ -308,19 +309,58 @@ async def test_pages_of_the_guide_have_every_invoice(cluster, queue_of_the_guide
     assert await queue_of_the_guide["invoices"]("ann", after) == (list(range(19, -1, -1)), None)
 
 
-async def test_loop_of_the_guide_outlives_errors_and_requeues_more_jobs_than_fit_a_call(queue_of_the_guide, caplog):
+async def test_loop_of_the_guide_outlives_errors_and_performs_each_expired_job(queue_of_the_guide, caplog):
     guide = queue_of_the_guide
-    state = State.in_memory()
+    state = guide["any_pod"] = State.in_memory()
     for job in range(70):
-        await state.run(guide["submit"], job, "payload")
+        await state.run(guide["submit"], job, job)
         await state.run(guide["claim"], now=0)
     failures = [NotLeaderInTerm(""), Unavailable("down"), Unauthorized("wrong token"), KeyError]
-    guide["state"] = Mock(run=AsyncMock(wraps=state.run, side_effect=failures + 71 * [DEFAULT]))
+    guide["state"] = Mock(run=AsyncMock(wraps=state.run, side_effect=chain(failures, repeat(DEFAULT))))
     guide["asyncio"] = Mock(sleep=AsyncMock(side_effect=[None, None, None, None, asyncio.CancelledError]))
+    perform = AsyncMock()
     with pytest.raises(asyncio.CancelledError):
-        await guide["keep_requeuing"]()
+        await guide["work"](perform, asyncio.Event())
     assert [record.levelname for record in caplog.records] == ["WARNING", "ERROR", "ERROR"]
-    assert [(await state.run(guide["claim"], now=0))[0] for _ in range(70)] == list(map(str, range(70)))
+    assert [call.args[0] for call in perform.await_args_list] == list(range(70))
+    assert await state.run(lambda data: data.keys()) == {}
+
+
+async def test_loop_of_the_guide_finishes_its_job_and_claims_no_other_when_it_is_stopped(queue_of_the_guide):
+    guide = queue_of_the_guide
+    state = guide["state"] = guide["any_pod"] = State.in_memory()
+    for job in "ab":
+        await state.run(guide["submit"], job, "payload")
+    stopping = asyncio.Event()
+    await guide["work"](AsyncMock(side_effect=lambda _: stopping.set()), stopping)
+    assert list(await state.run(lambda data: data.keys())) == ["pending/b"]
+
+
+def test_late_worker_of_the_guide_does_not_finish_the_claim_of_another(queue_of_the_guide):
+    guide = queue_of_the_guide
+    state = State.in_memory()
+    state.run_sync(guide["submit"], "a", "payload")
+    late = state.run_sync(guide["claim"], now=0)
+    state.run_sync(guide["requeue"], now=60)
+    current = state.run_sync(guide["claim"], now=60)
+    for claim, left in (late, ["claimed/a"]), (current, []):
+        state.run_sync(guide["finish"], *claim)
+        assert list(state.run_sync(lambda data: data.keys())) == left
+
+
+def test_queue_of_the_guide_drains_a_full_document(queue_of_the_guide):
+    guide = queue_of_the_guide
+    state = State.in_memory()
+    state.run_sync(guide["submit"], "a", "payload")
+    document = state._store._document
+    document.limit_bytes = document.size_bytes
+    with pytest.raises(StorageFull):
+        state.run_sync(guide["submit"], "b", "payload")
+    now = 1_800_000_000.123456
+    state.run_sync(guide["claim"], now)
+    state.run_sync(guide["requeue"], now + 60)
+    state.run_sync(guide["finish"], *state.run_sync(guide["claim"], now + 60))
+    assert state.run_sync(lambda data: data.keys()) == {}
 
 
 async def _write_continuously(client: Client) -> None:
