@@ -14,7 +14,7 @@ from raftq_k8s.cli.app import run
 from raftq_k8s.cli.sidecar import guard
 from tests.support import processes
 from tests.support.deploy.own_statefulset import FILTER_GUIDE, STORE, from_guide, store_chart
-from tests.support.deploy.rendered_chart import parse
+from tests.support.deploy.rendered_chart import environment, parse
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HELM, HELM_3
 
@@ -90,13 +90,28 @@ def test_settings_and_labels_are_accepted_as_people_type_them(sidecar):
         (STORE, ("--resources", "limits.cpu=10m"), 2, "requests.cpu=50m"),
         (STORE, ("--run-as", "0"), 2, "other than root"),
         (STORE, ("--run-as", "nobody"), 2, "openshift"),
+        (STORE, ("--expire-keys", "order/=3600"), 2, "from 1s to 366d"),
+        (STORE, ("--expire-keys", "a/=1h", "--expire-keys", "a/b/=1h"), 2, "overlap"),
+        (STORE, ("--expire-keys", " "), 2, "omit the option"),
+        (STORE, ("--expire-keys", "a/=1h", "--set", "expire_keys=b/=1h"), 2, "give all rules"),
+        (STORE, ("--set", "expire_keys=order=1h"), 2, "must end with"),
     ],
-    ids=range(22),
+    ids=range(27),
 )
 def test_refusal_is_one_line_and_prints_no_manifests(sidecar, text, words, code, cause):
     found, manifests, message = sidecar(text, *words)
     assert (found, manifests, message.count("\n")) == (code, "", 1)
     assert cause in message
+
+
+def test_rules_for_expiring_keys_reach_the_agent_only_if_there_are_any(sidecar):
+    words = ("--expire-keys=order/ = 60m, 1.=2d", "--expire-keys", "größe\"':=90s")
+    manifests = sidecar(STORE, *words)[1]
+    assert environment(parse(manifests).agent())["RAFTQ_EXPIRE_KEYS"] == "1.=2d,größe\"':=90s,order/=1h"
+    assert sidecar(manifests, *words)[1] == manifests
+    _, without, notes = sidecar(manifests)
+    assert "RAFTQ_EXPIRE_KEYS" not in without
+    assert "RAFTQ_EXPIRE_KEYS" in notes
 
 
 def test_resources_and_ids_reach_the_agent(sidecar):
