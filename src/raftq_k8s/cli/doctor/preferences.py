@@ -120,10 +120,10 @@ async def _read_settings(member: str, view: ClusterView, client: CommandClient) 
     return next(map(settings_in_manifest, pods), settings)
 
 
-def settings_in_manifest(pod: Pod) -> dict[str, str]:
-    """Return the relevant settings that a pod's variables state literally, and that no option overrides."""
+def settings_in_manifest(pod: Pod, names: Collection[str] = _SETTINGS) -> dict[str, str]:
+    """Return those of the settings that a pod's variables state literally, and that no option overrides."""
     options = {word.partition("=")[0] for container in pod.spec.containers for word in container.args}
-    values = {name: agent_variable(pod, f"RAFTQ_{name.upper()}") for name in _SETTINGS}
+    values = {name: agent_variable(pod, f"RAFTQ_{name.upper()}") for name in names}
     return {
         name: value
         for name, value in values.items()
