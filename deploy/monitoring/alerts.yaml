@@ -88,7 +88,7 @@ groups:
   - alert: RaftqDocumentFillingUp
     annotations:
       description: Writes that would take the replicated document beyond its size limit are rejected. Delete keys
-        that you no longer need.
+        that you no longer need, or let them expire with the chart value expireKeys.
       runbook_url: docs/runbooks/RaftqDocumentFillingUp.md
       summary: The document of raftq cluster {{ $labels.namespace }}/raftq is {{ $value | humanizePercentage }}
         full

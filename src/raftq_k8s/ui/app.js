@@ -346,7 +346,7 @@ function Notices({ view, connection, silence, release }) {
     html`<p class="notice">The agent's version has changed to ${describeRelease(view)}. Reload the page.</p>`}
     ${view?.document_usage?.is_nearly_full &&
     html`<p class="notice" role="alert">
-      The replicated document is ${view.document_usage.percent}% full. Delete keys that you no longer need, because
+      The replicated document is ${view.document_usage.percent}% full. Delete old keys or set expireKeys, because
       writes beyond the limit fail with status 507.
     </p>`}
     ${view?.waiting_for && html`<p class="notice">${view.asked}: ${view.waiting_for}</p>`}

@@ -9,5 +9,5 @@ labels:
 annotations:
   summary: The document of raftq cluster {{ $labels.namespace }}/$name is {{ $value | humanizePercentage }} full
   description: Writes that would take the replicated document beyond its size limit are rejected. Delete keys that you
-    no longer need.
+    no longer need, or let them expire with the chart value expireKeys.
   runbook_url: docs/runbooks/RaftqDocumentFillingUp.md

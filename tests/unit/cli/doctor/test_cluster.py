@@ -193,6 +193,11 @@ def test_document_is_not_mentioned_unless_it_is_nearly_full(size):
     assert "document" not in states(check_members(cluster(document=size), reports()))
 
 
+def test_advice_for_a_nearly_full_document_names_the_chart_value():
+    findings = check_members(cluster(document=DocumentSize(800, 1000, 5)), reports())
+    assert ["expireKeys" in each.advice for each in findings if each.check == "document"] == [True]
+
+
 def test_slow_disk_is_named_with_its_duration():
     seen = cluster(by_member={1: {"slow_sync_ms": 300.0}, 2: {"slow_sync_ms": 1234.0}})
     [disks] = [finding for finding in check_members(seen, reports()) if finding.check == "disks"]
