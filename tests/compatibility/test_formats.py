@@ -6,7 +6,8 @@ from copy import replace
 
 import pytest
 
-from raftq_k8s.agent import failover_log
+from raftq_k8s.agent import small_file
+from raftq_k8s.agent.failover_log import Remembered
 from raftq_k8s.controllers.handover.transfer_target import READY
 from raftq_k8s.controllers.own_address import own_route
 from raftq_k8s.controllers.pod_model import LeaderAnnotations, ObservedPod
@@ -15,6 +16,7 @@ from raftq_k8s.controllers.routing import bridge_rules
 from raftq_k8s.controllers.routing.slice_rules import Serving, decide_route_write
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import EndpointSlice, ObjectMeta, PodReference, Service, ServiceSpec
+from raftq_k8s.node.key_ages import KeyAges
 from raftq_k8s.node.status import Failover
 from raftq_k8s.transport import frames
 from tests.support import processes
@@ -58,8 +60,12 @@ def test_release_reads_messages_of_format_5_whole():
     assert read.split() == [each.hex() for each in peer_messages(5).values()]
 
 
+def failovers(number):
+    return small_file.decode((FOLDER / f"failovers-{number}.txt").read_bytes(), Remembered)
+
+
 def test_failovers_of_format_1_are_read_without_a_cause():
-    remembered = failover_log.decode((FOLDER / "failovers-1.txt").read_bytes())
+    remembered = failovers(1)
     assert remembered.cluster == "c1"
     assert remembered.failovers == (
         Failover(1_700_000_000.5, None, "m-0", 1, "first", 12.0, cause=None),
@@ -68,29 +74,34 @@ def test_failovers_of_format_1_are_read_without_a_cause():
 
 
 def test_failovers_of_format_2_are_read_with_their_causes():
-    remembered = failover_log.decode((FOLDER / "failovers-2.txt").read_bytes())
+    remembered = failovers(2)
     causes = ["requested", "shutdown", "pod-not-ready", "application-unhealthy", "preference", "disk-full"]
     assert [each.cause for each in remembered.failovers] == [None, None, *causes]
 
 
 def test_failovers_of_format_3_are_read_with_the_cause_that_it_added():
-    assert failover_log.decode((FOLDER / "failovers-3.txt").read_bytes()).failovers[-1].cause == "api-unreachable"
+    assert failovers(3).failovers[-1].cause == "api-unreachable"
 
 
 def test_failovers_of_format_4_are_read_without_a_closed_port():
-    last = failover_log.decode((FOLDER / "failovers-4.txt").read_bytes()).failovers[-1]
+    last = failovers(4).failovers[-1]
     assert (last.cause, last.closed_port) == ("pod-not-selected", None)
 
 
 def test_failovers_of_format_5_are_read_with_their_closed_port():
-    assert failover_log.decode((FOLDER / "failovers-5.txt").read_bytes()).failovers[-1].closed_port == 8080
+    assert failovers(5).failovers[-1].closed_port == 8080
 
 
 def test_failovers_of_format_6_are_read_whole():
     stored = (FOLDER / "failovers-6.txt").read_bytes().rstrip()
-    remembered = failover_log.decode(stored)
+    remembered = failovers(6)
     assert remembered.failovers[-1].cause == "disk-stalled"
-    assert failover_log.encode(remembered) == stored
+    assert small_file.encode(remembered) == stored
+
+
+def test_key_ages_of_format_1_are_read_whole():
+    ages = small_file.decode((FOLDER / "key-ages-1.txt").read_bytes(), KeyAges)
+    assert ages == KeyAges(1, "c1", 90, 5, ((0, 7200.5), (40, 60.25), (88, 0.0)))
 
 
 def kubernetes_objects(number):

@@ -17,7 +17,7 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from raftq_k8s.agent import failover_log, startup_tasks
+from raftq_k8s.agent import failover_log, small_file, startup_tasks
 from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, RecordWrite, RecoveryRecord, record_patch
 from raftq_k8s.controllers.handover.transfer_target import READY
 from raftq_k8s.controllers.own_address import own_route
@@ -46,6 +46,7 @@ from raftq_k8s.kube.objects import (
     ServiceSpec,
 )
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice
+from raftq_k8s.node.key_ages import KeyAges
 from raftq_k8s.node.status import Failover
 from raftq_k8s.node.transport import ForwardResponse, PeerMessage, ProposalOutcome
 from raftq_k8s.raft.config import CHECKSUM_VERSION, ELECTION_VERSION, UPLOAD_VERSION
@@ -255,7 +256,13 @@ def failovers() -> Iterator[str]:
     transfers = (Failover(1.7e9, "m-1", "m-0", term, "transfer", 4.0, cause) for term, cause in enumerate(causes, 3))
     crash = Failover(1.7e9, "m-0", "m-1", 11, "transfer", 4.0, "application-unhealthy", closed_port=8080)
     stall = Failover(1.7e9, "m-1", "m-0", 12, "transfer", 4.0, "disk-stalled")
-    yield failover_log.encode(failover_log.Remembered("c1", (*seen, *transfers, crash, stall))).decode()
+    yield small_file.encode(failover_log.Remembered("c1", (*seen, *transfers, crash, stall))).decode()
+
+
+def key_ages() -> Iterator[str]:
+    """What a member remembers of the ages of the keys."""
+    marks = (0, 7200.5), (40, 60.25), (88, 0.0)
+    yield small_file.encode(KeyAges(cluster="c1", index=90, term=5, marks=marks)).decode()
 
 
 def programs() -> Iterator[str]:
@@ -337,6 +344,7 @@ FORMATS = {
     f"volume-{schema.FORMAT_VERSION}.txt": volume,
     "notes-1.txt": notes,
     "failovers-6.txt": failovers,
+    f"key-ages-{KeyAges().format}.txt": key_ages,
     "programs-1.txt": programs,
     "kubernetes-3.txt": kubernetes,
 }

@@ -7,7 +7,8 @@ from copy import replace
 import pytest
 
 from raftq_k8s.agent import failover_log
-from raftq_k8s.agent.failover_log import FILE, MAX_BYTES, FailoverLog, Remembered, decode, encode
+from raftq_k8s.agent.failover_log import FILE, FailoverLog, Remembered
+from raftq_k8s.agent.small_file import MAX_BYTES, decode, encode
 from raftq_k8s.node.status import MAX_FAILOVERS, Failover
 from raftq_k8s.raft.membership import BootstrapRecord
 from raftq_k8s.status.change_reasons import describe_change
@@ -68,7 +69,7 @@ async def test_cause_from_a_newer_version_is_read_kept_and_shown(keep, tmp_path)
     (tmp_path / FILE).write_bytes(encode(Remembered("c", (newer,))))
     read, _ = await keep(Node(SEEN_AFTER_A_RESTART), TRANSFERRED)
     assert describe_change(read) == "handover: newer"
-    assert decode((tmp_path / FILE).read_bytes()).failovers == (newer, TRANSFERRED)
+    assert decode((tmp_path / FILE).read_bytes(), Remembered).failovers == (newer, TRANSFERRED)
 
 
 async def test_change_of_leader_is_written_while_the_process_runs(tmp_path, monkeypatch):
@@ -80,7 +81,7 @@ async def test_change_of_leader_is_written_while_the_process_runs(tmp_path, monk
         await node.follow(5, "raftq-0")
         await until((tmp_path / FILE).exists, "the file to be written")
     running.cancel()
-    assert decode((tmp_path / FILE).read_bytes()) == Remembered("c", (ELECTED,))
+    assert decode((tmp_path / FILE).read_bytes(), Remembered) == Remembered("c", (ELECTED,))
 
 
 async def test_failovers_of_another_cluster_are_forgotten(keep):
