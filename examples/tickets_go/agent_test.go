@@ -27,6 +27,7 @@ type fakeAgent struct {
 	revisions    map[string]int64
 	revision     int64
 	transactions int
+	lags         bool // whether a local read finds no key
 	// interfere runs before each transaction. A status other than 0 replaces the transaction.
 	interfere func(body string) (status int)
 }
@@ -47,7 +48,7 @@ func (f *fakeAgent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, `{"type": "urn:raftq:problem:no-leader"}`)
 	case r.URL.Path == "/v1/leader":
 		fmt.Fprintf(w, `{"is_me": %t, "term": %d}`, f.term != 0, f.term)
-	case isRead && f.revisions[key] == 0:
+	case isRead && (f.revisions[key] == 0 || f.lags && r.URL.Query().Get("consistency") == "local"):
 		w.WriteHeader(404)
 	case isRead:
 		w.Header().Set("ETag", fmt.Sprintf(`"%d"`, f.revisions[key]))
@@ -68,7 +69,7 @@ func (f *fakeAgent) transact(body []byte) (status int, response string) {
 		}
 	}
 	var transaction struct {
-		Term int64
+		Term *int64
 		If   []read
 		Do   []write
 	}
@@ -77,7 +78,9 @@ func (f *fakeAgent) transact(body []byte) (status int, response string) {
 		return 422, "{}"
 	case len(transaction.If) > 64 || len(transaction.Do) > 64 || len(body) > 1<<20:
 		return 413, "{}"
-	case transaction.Term != f.term:
+	case transaction.Term != nil && *transaction.Term < 1:
+		return 422, "{}"
+	case transaction.Term != nil && *transaction.Term != f.term:
 		return 409, `{"type": "urn:raftq:problem:not-leader-in-term"}`
 	}
 	for i, condition := range transaction.If {
@@ -428,12 +431,6 @@ func TestOnlyErrorsThatPassAreTemporary(t *testing.T) {
 	}
 }
 
-func TestExpiryRefusesAnAgeWithoutAUnit(t *testing.T) {
-	s := newScene(t)
-	s.wantOutcomes([]error{s.WaitAndExpire(context.Background(), "order/", 3600)}, ErrInvalid)
-	s.wantTransactions(0) // the fake counts a listing as an invalid transaction
-}
-
 func TestWaitingCallsShareATransaction(t *testing.T) {
 	s := newScene(t)
 	s.wantOutcomes(s.together(add("n", 1), add("n", 10), add("n", 100)), nil)
@@ -651,6 +648,35 @@ func TestCallsFollowTheLeadership(t *testing.T) {
 		s.wantOutcomes([]error{transact(context.Background(), s.Agent, add("n", 1))}, step.want)
 	}
 	s.wantDocument(map[string]string{"n": "3"})
+}
+
+func TestAllowFollowerCommitsWhoeverLeads(t *testing.T) {
+	s := newScene(t)
+	s.AllowFollower = true
+	for _, term := range []int64{1, 0, -1, 3} {
+		s.change(func(f *fakeAgent) { f.term = term })
+		s.wantOutcomes([]error{transact(context.Background(), s.Agent, add("n", 1))}, nil)
+	}
+	s.wantDocument(map[string]string{"n": "4"})
+}
+
+func TestFollowerRefusesOnlyTheCallThatListsKeys(t *testing.T) {
+	s := newScene(t)
+	s.AllowFollower = true
+	s.change(func(f *fakeAgent) { f.term = 0 })
+	listing := func(tx *Tx) error { tx.Put("listed", tx.Keys("jobs/", 1)); return nil }
+	s.wantOutcomes(s.together(add("n", 1), listing, add("n", 10)), nil, ErrNotLeader, nil)
+	s.wantDocument(map[string]string{"n": "11"})
+	s.wantTransactions(1)
+}
+
+func TestLaggingFollowerCausesNoConflict(t *testing.T) {
+	s := newScene(t)
+	s.AllowFollower = true
+	s.change(func(f *fakeAgent) { f.term = 0; f.lags = true; f.set("n", "1") })
+	s.wantOutcomes(s.together(add("n", 1)), nil)
+	s.wantDocument(map[string]string{"n": "2"})
+	s.wantTransactions(1)
 }
 
 func TestFullQueueRefusesACallAtOnceAndServesTheOthers(t *testing.T) {

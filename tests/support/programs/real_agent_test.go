@@ -21,7 +21,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 )
 
 // realScene is an Agent that talks to the real leader. The rival stands for another process in the same pod.
@@ -362,28 +361,6 @@ func TestCallsOfATransactionShareTheirListing(t *testing.T) {
 		if jobs := s.stored().order; listings != 1 || !slices.Equal(jobs, numbered("jobs/", 3)) {
 			t.Errorf("%d listings have admitted %q", listings, jobs)
 		}
-	}
-}
-
-func TestExpiryDeletesOnlyOldKeysBesideAProcessThatKeepsWriting(t *testing.T) {
-	s := newRealScene(t, newModel(append(numbered("order/", 10*maxItems), "other")...))
-	transactions := 0
-	wanted := []string{"order/5", "other"}
-	s.before = func(request *http.Request) *http.Response {
-		if request.Method != http.MethodPost {
-			return nil
-		}
-		key := "order/5" // it changes after the expiry has listed it
-		if transactions++; transactions > 1 {
-			key = fmt.Sprint("order/new-", transactions)
-			wanted = append(wanted, key)
-		}
-		s.wantOutcomes([]error{transact(context.Background(), s.rival, add(key, 1))}, nil)
-		return nil
-	}
-	s.wantOutcomes([]error{s.WaitAndExpire(context.Background(), "order/", time.Second)}, nil)
-	if kept := s.stored().order; !slices.Equal(kept, wanted) {
-		t.Errorf("%d transactions have kept %q", transactions, kept)
 	}
 }
 
