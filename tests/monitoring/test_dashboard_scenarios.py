@@ -454,6 +454,7 @@ def test_events_are_counted_in_whole_numbers(shows, counter, events):
 @pytest.mark.parametrize(
     ("dashboard", "title", "query", "metric", "shown"),
     [
+        ("overview", "Expired keys", 0, "expired_keys_total", {"": 2}),
         ("overview", "New connections", 0, "proxy_connections_accepted_total", {'pod="a"': 2}),
         ("overview", "Open connections", 0, "proxy_connections", {'pod="a"': 1200}),
         ("overview", "Interrupted connections", 0, "proxy_failures_total", {'reason="b"': 30}),

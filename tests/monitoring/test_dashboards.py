@@ -50,6 +50,7 @@ async def prometheus(tmp_path_factory):
     application = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
     settings = ("--leader-services", "test", "--release-leases", "test/operator")
     settings += ("--client-connection-limit", "64")  # its series of refusals exists from the start
+    settings += ("--expire-keys", "order/=1s")
     settings += ("--application-health-check", f"127.0.0.1:{application.sockets[0].getsockname()[1]}")
     async with (
         application,
@@ -120,7 +121,7 @@ async def write_forever(cluster):
     """Send writes to each agent in turn until cancelled."""
     for number in count():
         with suppress(RequestNotSent, NoResponse):
-            await put(cluster.agents[number % len(cluster.agents)], f"key{number % 10}", number)
+            await put(cluster.agents[number % len(cluster.agents)], f"order/{number}", number)
         await asyncio.sleep(0.02)
 
 

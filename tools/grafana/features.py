@@ -216,10 +216,18 @@ def _document_size() -> Panels:
         coloured(used, {0: GOOD, round(100 * NEARLY_FULL): WARNING}).decimals(1).height(7),
         graph("Document size", "The size of the replicated document's JSON.", {"size": f"max({size})"}, "bytes")
         .no_value(unused)
-        .span(10),
+        .span(7),
         graph("Keys", "The number of keys in the replicated document.", {"keys": "max(raftq_document_keys > 0)"})
         .no_value(unused)
-        .span(10),
+        .span(7),
+        graph(
+            "Expired keys",
+            "Keys per second that the leader deleted because of a rule in expireKeys.",
+            {"deleted": "sum(rate(raftq_expired_keys_total[$__rate_interval])) > 0"},
+            "cps",
+        )
+        .no_value("No key expired in this time range")
+        .span(6),
     ]
 
 
