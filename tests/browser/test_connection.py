@@ -108,6 +108,18 @@ async def shows_all_members(page):
     await is_live(page)
 
 
+async def test_read_token_shows_all_members_and_the_data(page, tmp_path):
+    (tmp_path / "read-token").write_text("only looking")
+    async with cluster_with_tokens(tmp_path, "open sesame", "--auth-reads", "on") as cluster:
+        agent = cluster.agents[0]
+        await Client(agent.url, token="open sesame", timeout_s=60.0).put("colour", "blue")
+        await page.goto(page_of(agent))
+        await enter_token(page, "only looking")
+        await shows_all_members(page)
+        await open_data(page)
+        await expect(page.locator(".keys .key")).to_have_text("colour")
+
+
 async def test_only_the_data_panel_asks_for_the_token_by_default(page, tmp_path):
     async with cluster_with_tokens(tmp_path, "open sesame") as cluster:
         agent = cluster.agents[0]

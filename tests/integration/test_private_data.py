@@ -1,4 +1,4 @@
-"""Without the token, no route of a real agent returns a key or a value of the document."""
+"""Without a token, no route of a real agent returns a key or a value of the document. The read token only reads."""
 
 import asyncio
 import contextlib
@@ -15,7 +15,7 @@ from tests.support.api.route_walk import FEATURES, KEY, STREAM_S, VALUE, Exchang
 
 pytestmark = pytest.mark.slow
 
-TOKEN = "open-sesame"
+TOKEN, READ_TOKEN = "open-sesame", "only-looking"
 
 OPEN = {
     *("GET /livez", "GET /startupz", "GET /readyz", "GET /is-leader", "GET /is-follower"),
@@ -90,3 +90,60 @@ async def test_no_route_reveals_a_key_or_value_without_the_token(tmp_path):
         elif route in OPEN:
             assert statuses[-1] in (200, 503), (route, method)  # a probe may fail
     assert any(each.route in RETURNS_DATA and 307 in each.statuses for each in control)
+
+
+VALID_CHANGES = (
+    ("POST", "/v1/transactions", {"do": []}),
+    ("PUT", "/v1/data/other", 1),
+    ("POST", "/v1/sessions", None),
+    ("POST", "/v1/elections/jobs/join", {"key": "0123456789abcdef", "hold_ms": 0}),
+    ("POST", "/v1/elections/jobs/stopped", {"token": 1, "pod": "jobs-0"}),
+    ("GET", "/v1/application", None),
+    ("POST", "/v1/pause", {"reason": "test"}),
+)
+"""Requests that have an effect with the API token. Most bodies of `walk` are too empty for that."""
+
+
+async def observe(http: aiohttp.ClientSession) -> dict[str, object]:
+    """Return the leader's state. Every replicated change, even an empty transaction, extends the log."""
+    paths = ("/v1/data", "/v1/pause", "/v1/elections", "/v1/application?look=1", "/v1/status")
+    state = {path: await (await http.get(path, raise_for_status=True)).json() for path in paths}
+    application = state.pop("/v1/application?look=1")
+    state["application"] = {field: value for field, value in application.items() if not field.endswith("_ms")}
+    return state | {"/v1/status": [state["/v1/status"][field] for field in ("term", "leader", "last_index")]}
+
+
+async def test_read_token_reads_what_the_api_token_reads_and_no_route_changes_anything(tmp_path):
+    (tmp_path / "token").write_text(TOKEN)
+    (tmp_path / "read-token").write_text(READ_TOKEN)
+    arguments = ("--token-file", str(tmp_path / "token"), "--auth-reads", "on", *FEATURES, *LONG_TIMEOUTS)
+    of_writer, of_reader = ({"Authorization": f"Bearer {token}"} for token in (TOKEN, READ_TOKEN))
+    async with labelled_cluster(tmp_path, *arguments) as (cluster, _):
+        await cluster.all_ready()
+        async with Client([agent.url for agent in cluster.agents], token=TOKEN, timeout_s=60.0) as client:
+            await client.put(KEY, VALUE)
+            name = (await client.leader()).id
+        leader, follower, _ = sorted(cluster.agents, key=lambda agent: agent.name != name)
+        async with aiohttp.ClientSession(leader.url, headers=of_writer) as http:
+            before = await observe(http)
+            exchanges = await walk([leader.url, follower.url], set(map(" ".join, OPERATIONS)), of_reader)
+            for method, path, body in VALID_CHANGES:
+                async with http.request(method, path, json=body, headers=of_reader) as response:
+                    assert (await response.json())["type"].endswith(":read-only-token"), path
+            assert await observe(http) == before
+
+            for method, path, body in VALID_CHANGES:
+                async with http.request(method, path, json=body) as response:
+                    assert response.ok, await response.text()
+                if path == "/v1/transactions":
+                    assert await observe(http) != before
+
+    assert routes_revealing(VALUE, exchanges) == RETURNS_DATA
+    for route in OPEN | RETURNS_DATA:
+        statuses = {each.statuses[0] for each in exchanges if each.route == route}  # a redirect drops the token
+        assert statuses & {200, 307, 503}, route  # a probe may fail
+        assert route == "GET /v1/application" or statuses.isdisjoint({401, 403}), route
+    for route, method, statuses, received in exchanges:
+        if route in CHANGES_OR_ADMINISTERS:
+            assert statuses == [403], (route, method)
+            assert method == "HEAD" or b":read-only-token" in received, route

@@ -42,7 +42,7 @@ def document(routes: Iterable[tuple[str, str]], *, version: str, needs_token: Ca
         "paths": paths,
         "components": {
             "schemas": _schemas(list(structs.values())) | {"Problem": _PROBLEM},
-            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer", "description": _TOKENS}},
         },
     }
 
@@ -118,6 +118,7 @@ def _common_problems(path: str, operation: Operation) -> dict[int, str]:
         problems[503] = "the agent temporarily cannot serve the request; nothing was done, so it is safe to retry"
     if operation.access in (Access.WRITE, Access.ADMINISTER):
         problems |= {
+            403: f"the token is the read token, {problems[403]}",
             429: spec.OVERLOADED,
             504: "it is unknown whether the request took effect, for example because it timed out",
         }
@@ -128,6 +129,12 @@ def _common_problems(path: str, operation: Operation) -> dict[int, str]:
             422: "the request body is invalid",
         }
     return problems
+
+
+_TOKENS = (
+    "The API token. The read token is sufficient for GET requests, except for diagnostics and metrics, and can change "
+    "nothing. An agent may also require an admin token or a metrics token."
+)
 
 
 _PROBLEM: Json = {

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from raftq_k8s.controllers import generated_ca
+from raftq_k8s.controllers.auth_copies import READ_TOKEN
 from raftq_k8s.transport.authentication import parse_secrets
 from raftq_k8s.util.agent_address import split_tokens
 from raftq_k8s.util.text_input import decode_text
@@ -17,7 +18,7 @@ class ValueProblem(NamedTuple):
     keys: frozenset[str]
     """The keys of the Secret that have the problem."""
     is_refused: bool
-    """Whether the agents keep their copies of these keys instead. Otherwise, it is the clients that fail."""
+    """Whether the agents do not copy these values. Otherwise, it is the clients that fail."""
     found: str
     """What is wrong, worded to follow the name of the Secret."""
     remedy: str
@@ -30,6 +31,10 @@ def find_problems(values: Mapping[str, bytes], names: Sequence[str], now_s: floa
     """
     others = sorted(values.keys() - generated_ca.KEYS)
     problems = [_refused(key, cause) for key in others if (cause := _find_cause(key, values[key]))]
+    if READ_TOKEN in values:
+        problems += (
+            _shared(key) for key in ("token", "admin-token") if _tokens(values, key) & _tokens(values, READ_TOKEN)
+        )
     if names and not generated_ca.KEYS.isdisjoint(values) and (problem := _find_ca_problem(values, names, now_s)):
         problems.append(problem)
     return problems
@@ -48,7 +53,24 @@ def _find_cause(key: str, value: bytes) -> str | None:
     return None
 
 
+def _tokens(values: Mapping[str, bytes], key: str) -> set[str]:
+    try:
+        return set(split_tokens(decode_text(values.get(key, b""), "surrogateescape")))
+    except UnicodeError:
+        return set()
+
+
+def _shared(key: str) -> ValueProblem:
+    found = f"has the same token in the keys {key} and {READ_TOKEN}, so clients that send it can only read"
+    remedy = f"give {READ_TOKEN} a value of its own, or delete that key, so that the agents generate one"
+    return ValueProblem(frozenset({key, READ_TOKEN}), False, found, remedy)
+
+
 def _refused(key: str, cause: str) -> ValueProblem:
+    if key == READ_TOKEN:
+        found = f"has no usable value in the key {key} ({cause}), so the agents accept no read token"
+        remedy = "correct the value, or delete the key, so that the agents generate one"
+        return ValueProblem(frozenset({key}), True, found, remedy)
     found = (
         f"has no usable value in the key {key} ({cause}). An agent that has a copy of the previous value keeps using "
         "it, and other agents cannot start"

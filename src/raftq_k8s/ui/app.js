@@ -70,7 +70,7 @@ function Page() {
       ${connection.refusal &&
       html`<section class="panel sign-in">
         <${TokenForm} refusal=${connection.refusal} action="Show the cluster" onToken=${() => wake()}>
-          <h1>This cluster requires an API token</h1>
+          <h1>This cluster requires a token</h1>
         <//>
       </section>`}
       ${view &&

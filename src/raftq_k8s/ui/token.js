@@ -1,4 +1,4 @@
-/** The form that asks for the API token, in the data panel or for the whole page. */
+/** The form that asks for a token, in the data panel or for the whole page. */
 
 import { useEffect, useRef, useState } from "./preact-hooks.js";
 import { html } from "./html.js";
@@ -26,15 +26,15 @@ export function TokenForm({ refusal, action, onToken, children }) {
   const error = isChecking ? null : explain(refusal, attempts);
   return html`<form class="token" onSubmit=${submit}>
     ${children}
-    <label for="token">API token</label>
+    <label for="token">Read token or API token</label>
     <input id="token" ref=${field} type="password" required pattern="[ -~]+" autocomplete="off"
       aria-invalid=${Boolean(error)} aria-describedby=${error && "token-error"}
-      title="The API token can contain only printable ASCII characters" />
+      title="A token can contain only printable ASCII characters" />
     ${error && html`<p id="token-error" class="bad" role="alert">${error}</p>`}
     <button>${isChecking ? "Checking…" : action}</button>
     <p class="muted">
-      The browser keeps the API token only for this tab. On Kubernetes, the token is by default in the
-      key <code>token</code> of the Secret <code>NAME-auth</code>, such as <code>raftq-auth</code>, where NAME is the
+      The browser keeps the token only for this tab. On Kubernetes, the read token is by default in the
+      key <code>read-token</code> of the Secret <code>NAME-auth</code>, such as <code>raftq-auth</code>, where NAME is the
       name of the StatefulSet.
     </p>
   </form>`;

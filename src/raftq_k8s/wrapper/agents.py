@@ -32,7 +32,7 @@ from raftq_k8s.wrapper.names import Names
 from raftq_k8s.wrapper.tls_failure import TlsFailed
 
 CLUSTER_HEADER = "Raftq-Cluster"
-_TOKEN_PROBLEMS = (f"{PROBLEM_PREFIX}token-missing", f"{PROBLEM_PREFIX}invalid-token")
+_TOKEN_PROBLEMS = tuple(PROBLEM_PREFIX + kind for kind in ("token-missing", "invalid-token", "read-only-token"))
 _OTHER_SERVER = "set {server} to the address of the raftq agents, for example {scheme}://raftq.raftq:7480"
 _WRONG_CLUSTER = 421
 _NO_ROOM = (409, 429)

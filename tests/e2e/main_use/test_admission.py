@@ -163,7 +163,7 @@ def test_agent_corrects_a_term_that_no_agent_wrote(release: Release, broken: str
 
 
 @pytest.mark.parametrize("value", [None, "", "b3RoZXI="])
-@pytest.mark.parametrize("key", ["secret", "token", "ca.crt", "ca.key"])
+@pytest.mark.parametrize("key", ["secret", "token", "read-token", "ca.crt", "ca.key"])
 def test_agent_does_not_replace_values_of_the_secret(writer: AgentAccount, key: str, value: str | None) -> None:
     assert writer.denial("secrets", f"{NAME}-auth", {"data": {key: value}}) == SECRET_VALUES
 

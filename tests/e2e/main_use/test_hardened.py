@@ -96,6 +96,7 @@ def test_hardened_values_keep_their_promises(
     """The promises share one test, so that the other checks run while the singleton starts."""
     jobs.create(image, 1)
     data, admin, metrics = release.token, release.generated("admin-token"), release.generated("metrics-token")
+    reader = release.generated("read-token")
     ask = partial(ask_leader, release)
 
     assert_plain_http_is_refused(access, release)
@@ -103,12 +104,13 @@ def test_hardened_values_keep_their_promises(
     for path in ("/v1/status", "/v1/data", "/v1/elections"):
         assert problem(ask("GET", path)) == (401, "token-missing")
         assert problem(ask("GET", path, token=metrics)) == (403, "invalid-token")
-        assert ask("GET", path, token=data).status == 200
+        assert ask("GET", path, token=data).status == ask("GET", path, token=reader).status == 200
 
     assert problem(ask("GET", "/metrics")) == (401, "token-missing")
     assert problem(ask("GET", "/metrics", token=data)) == (403, "invalid-token")
     assert b"\nraftq_term " in ask("GET", "/metrics", token=metrics).body
 
+    assert problem(ask("PUT", "/v1/data/colour", "blue", reader)) == (403, "read-only-token")
     assert ask("PUT", "/v1/data/colour", "blue", data).status in (200, 201)
     assert problem(ask("POST", "/v1/pause", {"reason": "test"}, data)) == (403, "invalid-token")
     assert ask("POST", "/v1/pause", {"reason": "test"}, admin).status == 200

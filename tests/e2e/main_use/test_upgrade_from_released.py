@@ -5,6 +5,7 @@ import socket
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -81,6 +82,16 @@ def wait_replaced(release: Release, clients: CheckedClients, version: str) -> No
     clients.wait_continued()
 
 
+def assert_read_token_only_reads(release: Release) -> None:
+    token = eventually(lambda: release.secret(release.auth_secret).get("read-token"), "the key read-token")
+    ask = partial(release.client_access.ask, timeout_s=timeouts.CONDITION_S, token=token)
+    for member in release.members:
+        place = release.place(release.pods[member])
+        eventually(lambda at=place: ask(at, "GET", "/v1/data?consistency=local").status == 200, f"a read from {member}")
+        refused = ask(place, "PUT", "/v1/data/by-a-reader", 1)
+        assert (refused.status, refused.json()["type"]) == (403, "urn:raftq:problem:read-only-token")
+
+
 @contextmanager
 def upgraded(release: Release, image: Image, *options: str, figures: list[str], subject: str) -> Iterator[None]:
     """Upgrade before the block, and roll back after it. Check that no write was lost, and no answer was false."""
@@ -113,12 +124,17 @@ def test_upgrade_and_rollback_lose_nothing_and_give_no_false_answer(
     release: Release, chart: Path, image: Image, values: str, figures: list[str]
 ) -> None:
     options = {"default": [], "reused": ["--reuse-values"], "file": ["--values", str(chart / "values.yaml")]}[values]
+    before = release.secret(release.auth_secret)
+    assert "read-token" not in before
     with upgraded(release, image, *options, figures=figures, subject=f"values {values}"):
+        assert_read_token_only_reads(release)
+        gained = release.secret(release.auth_secret)
         service = release.services[NAME]
         assert eventually(lambda: release.read(service, "/v1/data"), "a read with the token")
         assert isinstance(release.client_access, TlsAccess)
         assert release.access.ask(service, "GET", "/v1/data", timeout_s=timeouts.CONDITION_S).status == 401
         assert policies(release) == {}
+    assert release.secret(release.auth_secret) == gained == before | {"read-token": gained["read-token"]}
 
 
 def test_upgrade_that_skips_the_release_is_refused(access: Access, chart: Path, image: Image) -> None:

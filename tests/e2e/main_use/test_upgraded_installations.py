@@ -207,6 +207,7 @@ def test_sidecar_survives(trial: Trial, tmp_path: Path, figures: list[str]) -> N
         wait=user.wait_rolled_out,
         agents=user.expose_agents(),
     )
+    assert "read-token" in release.secret(release.auth_secret)
 
 
 def test_node_proxy_survives(trial: Trial) -> None:

@@ -44,7 +44,8 @@ async def remote_agent(folder, *, only=None, has_tls=True, tokens=TOKEN):
     certificate = HttpCertificate(folder / "tls")
     (folder / "token").write_text(tokens)
     parts = AgentParts(http_tls=certificate.load(only=only) if has_tls else None)
-    api = HttpApi(FakeRaftq(), "127.0.0.1", 0, parts=parts, auth=Authorizer("127.0.0.1", folder / "token"))
+    auth = Authorizer("127.0.0.1", folder / "token", read_token_file=folder / "read-token")
+    api = HttpApi(FakeRaftq(), "127.0.0.1", 0, parts=parts, auth=auth)
     await api.start()
     agent = RemoteAgent(api, certificate)
     try:

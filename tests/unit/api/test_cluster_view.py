@@ -240,6 +240,25 @@ async def test_agent_asks_other_members_with_the_token_of_the_client(
     await api.close()
 
 
+async def test_member_that_lacks_the_read_token_does_not_spoil_the_view_of_other_clients(
+    other: HttpApi, raftq: FakeRaftq, tmp_path: Path
+) -> None:
+    """This happens during the upgrade from 0.15.0."""
+    (tmp_path / "read").write_text("reader")
+    auth = Authorizer("127.0.0.1", tmp_path / "token", read_token_file=tmp_path / "read", protect_reads=True)
+    api = HttpApi(raftq, "127.0.0.1", 0, auth=auth)
+    await api.start()
+
+    async def problem_with(token: str) -> str | None:
+        async with ClientSession(f"http://127.0.0.1:{api.port}", headers={"Authorization": f"Bearer {token}"}) as http:
+            return member_named(await fetch(http), OTHER).problem
+
+    of_reader, of_writer = await asyncio.gather(problem_with("reader"), problem_with("sesame"))
+    await api.close()
+    assert "403" in str(of_reader)
+    assert of_writer is None
+
+
 async def test_member_that_rejects_the_token_is_shown_with_the_reason(other: HttpApi, http: ClientSession) -> None:
     seen = member_named(await fetch(http), OTHER)
     assert seen.role == "follower"

@@ -49,6 +49,14 @@ async def test_only_a_plain_request_with_an_api_token_is_refused(tmp_path):
             assert not await is_refused(agent, "/v1/status", headers), headers
 
 
+@pytest.mark.parametrize("token", ["reader", ACCOUNT_TOKEN], ids=["usual", "like a service account token"])
+async def test_plain_read_token_is_refused_and_reported_as_exposed(tmp_path, token):
+    (tmp_path / "read-token").write_text(token)
+    async with remote_agent(tmp_path) as agent:
+        assert await is_refused(agent, "/v1/data", bearer(token))
+        assert await refused_clients(agent) == [(OTHER_POD, True)]
+
+
 async def test_api_token_that_looks_like_a_service_account_token_is_refused(tmp_path):
     async with remote_agent(tmp_path, tokens=ACCOUNT_TOKEN) as agent:
         assert await is_refused(agent, "/v1/data", bearer(ACCOUNT_TOKEN))

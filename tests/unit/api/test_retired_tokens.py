@@ -17,6 +17,7 @@ from tests.support.api.fake_raftq import problem
 from tests.support.waiting import until
 
 OLD, NEW = ({"Authorization": f"Bearer {name}"} for name in ("old", "new"))
+EACH_KIND = pytest.mark.parametrize("agent", ["token_file", "read_token_file"], indirect=True)
 
 
 def write_tokens(file, *tokens):
@@ -25,13 +26,18 @@ def write_tokens(file, *tokens):
 
 
 @pytest.fixture
-async def agent(raftq, tmp_path, monkeypatch):
-    """An agent that needs a token for all reads. It accepts `old` and `new` until `retire` removes the former."""
+async def agent(raftq, tmp_path, monkeypatch, request):
+    """An agent that needs a token for all reads. It accepts `old` and `new` until `retire` removes the former.
+
+    They are API tokens, unless the parameter names another setting.
+    """
     monkeypatch.setattr(auth, "TOKEN_CHECK_INTERVAL_S", 0.0)
     monkeypatch.setattr(events, "CHECK_S", 0.01)
     file = tmp_path / "token"
     write_tokens(file, "old", "new")
-    api = HttpApi(raftq, "127.0.0.1", 0, auth=auth.Authorizer("127.0.0.1", file, protect_reads=True))
+    write_tokens(tmp_path / "other", "other")
+    files = {"token_file": tmp_path / "other", getattr(request, "param", "token_file"): file}
+    api = HttpApi(raftq, "127.0.0.1", 0, auth=auth.Authorizer("127.0.0.1", **files, protect_reads=True))
     await api.start()
     url = f"http://127.0.0.1:{api.port}"
     async with ClientSession(url) as http:
@@ -44,6 +50,7 @@ def count_streams(agent):
     return sum(count for (route, _, _), count in agent.api.requests.counts.items() if "events" in route)
 
 
+@EACH_KIND
 @pytest.mark.parametrize("path", ["/v1/events", "/v1/leader/events", "/ui/events"])
 async def test_only_the_stream_with_the_retired_token_ends(agent, path):
     async with agent.http.get(path, headers=OLD) as old, agent.http.get(path, headers=NEW) as new:
@@ -70,6 +77,7 @@ async def test_client_that_is_still_catching_up_gets_no_later_change(agent, raft
     assert b"later" not in received
 
 
+@EACH_KIND
 @pytest.mark.parametrize("path", ["/v1/snapshot", "/v1/data", "/v1/data?prefix=", "/v1/data/large"])
 async def test_only_the_download_with_the_retired_token_is_cut_off(agent, raftq, monkeypatch, path):
     raftq.apply(PutKey("large", b'"%b"' % (b"x" * 200_000)))
@@ -95,6 +103,7 @@ async def test_write_is_refused_if_its_token_is_retired_while_its_body_arrives(a
     assert len(raftq.submitted) == (headers is NEW)
 
 
+@EACH_KIND
 async def test_watch_continues_with_a_rotated_file_and_is_refused_with_the_retired_token(agent, raftq):
     async def watch(token, keys):
         async with Client(agent.url, token=token) as client:

@@ -66,12 +66,19 @@ def test_key_of_another_is_removed_beside_the_own_one(tmp_path: Path, monkeypatc
     assert left == "[removed]\n[removed]"
 
 
-@pytest.mark.parametrize("setting", ["ADMIN_TOKEN_FILE", "METRICS_TOKEN_FILE", "HTTP_TLS_KEY"])
+@pytest.mark.parametrize("setting", ["READ_TOKEN_FILE", "ADMIN_TOKEN_FILE", "METRICS_TOKEN_FILE", "HTTP_TLS_KEY"])
 def test_secrets_of_a_hardened_agent_are_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, setting: str) -> None:
     (tmp_path / "file").write_text("open-sesame\n")
     monkeypatch.setenv(f"RAFTQ_{setting}", str(tmp_path / "file"))
     assert without_secrets("x open-sesame y", find_secrets(None)) == "x [removed] y"
     monkeypatch.setenv("RAFTQ_MISSPELLED", "1")
+    assert without_secrets("x open-sesame y", find_secrets(None)) == "x [removed] y"
+
+
+@pytest.mark.parametrize("prefix", ["raftq.", ""], ids=["generated", "own Secret"])
+def test_read_token_is_removed_by_default(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, prefix: str) -> None:
+    (tmp_path / f"{prefix}read-token").write_text("open-sesame\n")
+    monkeypatch.setenv("RAFTQ_TOKEN_FILE", str(tmp_path / f"{prefix}token"))
     assert without_secrets("x open-sesame y", find_secrets(None)) == "x [removed] y"
 
 

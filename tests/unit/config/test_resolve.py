@@ -1,4 +1,5 @@
 import socket
+from pathlib import Path
 
 import pytest
 
@@ -229,6 +230,7 @@ def test_invalid_combinations_are_rejected_with_one_line(settings, named, snapsh
     ("settings", "named"),
     [
         ({"auth_copies": "/run/raftq"}, "auth_copies requires auth_secret"),
+        ({"read_token_file": "/readers"}, "read_token_file requires token_file"),
         ({"auth_secret_name": "other"}, "auth_secret_name requires auth_secret"),
         ({"auth_secret": "/auth", "auth_secret_name": "../other"}, "auth_secret_name"),
         ({"auth_secret": "/auth", "auth_copies": "/run", "token_file": "/data/raftq.token"}, "/run/raftq.token"),
@@ -238,6 +240,24 @@ def test_invalid_combinations_are_rejected_with_one_line(settings, named, snapsh
 def test_settings_of_the_generated_secret_must_fit_together(settings, named):
     with pytest.raises(ConfigError, match=named):
         resolve(in_a_pod(kubernetes="on", **settings))
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({"auth_secret": "/auth", "token_file": "/data/raftq.token"}, "/data/raftq.read-token"),
+        ({"auth_secret": "/auth", "token_file": "/auth/token"}, "/data/raftq.read-token"),
+        ({"auth_secret": "/auth", "auth_copies": "/run", "token_file": "/run/raftq.token"}, "/run/raftq.read-token"),
+        ({"auth_secret": "/auth", "token_file": "/own/token"}, "/own/read-token"),
+        ({"auth_secret": "/auth", "token_file": "/own/other"}, None),
+        ({"auth_secret": "/auth"}, None),
+        ({"kubernetes": "off", "token_file": "/own/token"}, None),
+        ({"kubernetes": "off", "token_file": "/own/token", "read_token_file": "/readers"}, "/readers"),
+    ],
+)
+def test_read_token_comes_from_the_secret_that_has_the_api_token(settings, expected):
+    resolved = resolve(in_a_pod(**{"kubernetes": "on", "data": "/data", **settings}))
+    assert resolved.read_token_file == (expected and Path(expected))
 
 
 def test_copies_may_be_placed_in_the_data_directory_explicitly():

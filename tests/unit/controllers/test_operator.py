@@ -103,4 +103,4 @@ async def test_settings_enable_the_generated_tokens(api, tmp_path, monkeypatch):
         metrics_token_file=str(tmp_path / "raftq.metrics-token"),
     )
     await operator_setup.obtain_auth_secret(resolved)
-    assert api.secrets["raftq-auth"]["data"].keys() == {"secret", "token", "admin-token", "metrics-token"}
+    assert api.secrets["raftq-auth"]["data"].keys() == {"secret", "token", "read-token", "admin-token", "metrics-token"}

@@ -10,7 +10,7 @@ from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.installations import agent_variable
 from raftq_k8s.config.resolve import ResolvedConfig
 from raftq_k8s.controllers import generated_ca, object_names
-from raftq_k8s.controllers.auth_copies import ALWAYS, COPIES, Values, read_files, without_empty
+from raftq_k8s.controllers.auth_copies import ALWAYS, COPIES, READ_TOKEN, Values, read_files, without_empty
 from raftq_k8s.controllers.auth_values import find_problems
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.objects import Pod
@@ -60,7 +60,7 @@ async def check_secret(api: KubeApi, pods: Sequence[Pod]) -> list[Finding]:
 
 def _used_keys(token_files: Sequence[str]) -> set[str]:
     used = {PurePosixPath(file).name for file in token_files}
-    return {*ALWAYS, *generated_ca.KEYS, *(key for key, file in COPIES.items() if file in used)}
+    return {*ALWAYS, READ_TOKEN, *generated_ca.KEYS, *(key for key, file in COPIES.items() if file in used)}
 
 
 def _certificate_names(pod: Pod, statefulset: str, namespace: str) -> list[str]:

@@ -90,6 +90,7 @@ class Callers:
 
     def _check_client(self, request: web.BaseRequest) -> None:
         """Authorize a client that sent no service account token. Raise `Problem` unless it may run singletons."""
+        self._auth.refuse_read_token(request)  # the advice below would hide this cause
         try:
             self._auth.check(request, self._auth.singleton_access)
         except Problem as problem:
