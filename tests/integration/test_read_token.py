@@ -2,16 +2,13 @@
 
 import asyncio
 import json
-import os
-import sys
-from asyncio.subprocess import PIPE
 from base64 import b64decode, b64encode
 
 import aiohttp
 import pytest
 
 from raftq_k8s.client import Client, Unauthorized
-from tests.support.agents.agent_process import run_command
+from tests.support.agents.agent_process import run_command, running_command
 from tests.support.agents.labelled_cluster import create_pods, labelled_cluster
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.shared_agents import LONG_TIMEOUTS
@@ -62,15 +59,14 @@ async def test_clients_read_with_a_token_that_is_added_to_the_users_secret_until
             ended = await run_command("data", "put", "job/1", "1", **variables)
             assert (ended.code, "read token" in ended.errors) == (1, True)
 
-            command = (sys.executable, "-m", "raftq_k8s.cli.main", "data", "watch", "--after", "0")
-            watch = await asyncio.create_subprocess_exec(*command, env=os.environ | variables, stdout=PIPE)
-            assert b"job/1" in await watch.stdout.readline()
-            events = reader.watch(after=0)
-            assert [change.key for change in (await anext(events)).changes] == ["job/1"]
-            (tmp_path / "read-token").unlink()
-            with pytest.raises(Unauthorized):
-                await anext(events)
-            assert await watch.wait() == 1
+            async with running_command("data", "watch", "--after", "0", **variables) as (process, output, _):
+                assert b"job/1" in await output.readline()
+                events = reader.watch(after=0)
+                assert [change.key for change in (await anext(events)).changes] == ["job/1"]
+                (tmp_path / "read-token").unlink()
+                with pytest.raises(Unauthorized):
+                    await anext(events)
+                assert await asyncio.to_thread(process.wait, 60) == 1
             assert (await writer.get("job/1")).value == "waiting"
 
 
