@@ -11,6 +11,7 @@ from benchmarks.shared.peers import INSTALL, installed_peers
 from benchmarks.shared.progress import say
 from benchmarks.state.bursts import KINDS, BurstFigures, compare_bursts
 from benchmarks.state.etcd import etcd_mib
+from benchmarks.state.expiry import ExpiryFigures, measure_large_document, measure_steady_writes
 from benchmarks.state.large_events import SITUATIONS, LargeEvents, measure_large_events
 from benchmarks.state.restart import compare_restarts
 from benchmarks.state.sizes import MeasuredSize, measure_size
@@ -49,7 +50,10 @@ def _parse(words: Sequence[str] | None) -> argparse.Namespace:
     bursts = parts.add_parser("bursts", help="elections in bursts of 1 MB writes, beside the release (20 minutes)")
     bursts.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS, help="(default: all)")
     bursts.add_argument("--rounds", type=int, default=10, help="bursts of each kind (default: %(default)s)")
-    for part in bursts, events, sizes, writes, restart:
+    expiry = parts.add_parser("expiry", help="expiring keys under steady writes, and in a large document (6 minutes)")
+    expiry.add_argument("--rate", type=int, default=1000, help="new keys per second (default: %(default)s)")
+    expiry.add_argument("--keys", type=_key_count, default=1_000_000, help="keys to search (default: %(default)s)")
+    for part in bursts, events, expiry, sizes, writes, restart:
         part.add_argument("--json", action="store_true", help="print all figures as JSON")
     options = parser.parse_args(words)
     if "rounds" in options and options.rounds < 1:
@@ -124,9 +128,26 @@ async def _bursts(options: argparse.Namespace) -> tuple[dict[str, dict[str, Burs
     return figures, _table(heading, rows)
 
 
+async def _expiry(options: argparse.Namespace) -> tuple[dict[str, ExpiryFigures], str]:
+    figures = {
+        "writes without a rule": await measure_steady_writes(options.rate, 40, has_rule=False),
+        "writes with a rule": await measure_steady_writes(options.rate, 40, has_rule=True),
+    }
+    figures |= await measure_large_document(options.keys)
+    rows = ([name, *(f"{each:,}" for each in msgspec.structs.astuple(one))] for name, one in figures.items())
+    return figures, _table(["Part", "Seconds", "Keys written", "Most keys stored", "Longest stall, ms"], rows)
+
+
 def main(words: Sequence[str] | None = None) -> None:
     options = _parse(words)
-    parts = {"bursts": _bursts, "events": _events, "sizes": _sizes, "writes": _writes, "restart": _restart}
+    parts = {
+        "bursts": _bursts,
+        "events": _events,
+        "expiry": _expiry,
+        "sizes": _sizes,
+        "writes": _writes,
+        "restart": _restart,
+    }
     try:
         figures, table = asyncio.run(parts[options.part](options))
     except (ClientError, ClusterFailed, LoadFailed) as error:

@@ -3,7 +3,7 @@
 import asyncio
 import secrets
 import tempfile
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from itertools import count, islice
 from pathlib import Path
@@ -46,11 +46,12 @@ def ticket_pieces(keys: int, keys_per_piece: int) -> Iterator[dict[str, object]]
 
 @asynccontextmanager
 async def agents_of(
-    release: str | None, members: int, *, timed: bool, has_secret: bool = False
+    release: str | None, members: int, *, timed: bool, has_secret: bool = False, arguments: Sequence[str] = ()
 ) -> AsyncIterator[LocalCluster]:
-    """Start agents with the default settings. `release` is a commit, or `None` for the current code."""
+    """Start agents with the default settings and `arguments`. `release` is a commit, or `None` for the current code."""
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder:
-        cluster = PatientCluster(Path(folder), members, _secret_arguments(folder) if has_secret else ())
+        secret = _secret_arguments(folder) if has_secret else ()
+        cluster = PatientCluster(Path(folder), members, (*secret, *arguments))
         for agent in cluster.agents:
             run_by(agent, release)
             if timed:

@@ -101,7 +101,7 @@ def test_failovers_of_format_6_are_read_whole():
 
 def test_key_ages_of_format_1_are_read_whole():
     ages = small_file.decode((FOLDER / "key-ages-1.txt").read_bytes(), KeyAges)
-    assert ages == KeyAges(1, "c1", 90, 5, ((0, 7200.5), (40, 60.25), (88, 0.0)))
+    assert ages == KeyAges(1, "c1", 90, 5, "b", ((0, 7200.5), (40, 60.25), (88, 0.0)))
 
 
 def kubernetes_objects(number):

@@ -62,7 +62,7 @@ class KeyExpiry:
             await self._keep_ages()
 
     def _view(self) -> MemberView:
-        return MemberView(self._node.status(), self._node.raft_log, self._node.state.document.revision)
+        return MemberView(self._node.status(), self._node.raft_state, self._node.state.document.revision)
 
     async def _keep_ages(self) -> None:
         step_s = min(self._periods_s.values()) / key_ages.STEPS

@@ -9,6 +9,10 @@ A cluster whose volumes were restored from copies uses revisions a second time, 
 key. The marks are therefore tied to the last log entry that the member had applied. They count only while the log has
 that entry, which implies the same history up to there (log matching, Raft paper §5.3). The member must also have
 applied an entry of the current leader, because that leader could otherwise still replace the log.
+
+A restored cluster can also use a term a second time, so the marks name the process that led that term too. Another
+leader of the same term contradicts them. So does any other leader once the entry is compacted, because that leader's
+snapshot may have replaced the document.
 """
 
 from typing import Final, Literal, NamedTuple
@@ -16,8 +20,8 @@ from typing import Final, Literal, NamedTuple
 import msgspec
 
 from raftq_k8s.node.status import NodeStatus
-from raftq_k8s.raft.log import Log
-from raftq_k8s.raft.types import NO_INDEX, NO_TERM, ClusterId, Index, Term
+from raftq_k8s.raft.state import RaftState
+from raftq_k8s.raft.types import NO_INDEX, NO_TERM, BootId, ClusterId, Index, Term
 
 STEPS: Final = 20
 """Number of steps in a period. Noting a mark, thinning the marks out and searching each delay a deletion by a step."""
@@ -35,6 +39,7 @@ class KeyAges(msgspec.Struct, frozen=True):
     cluster: ClusterId | None = None
     index: Index = NO_INDEX
     term: Term = NO_TERM
+    leader: BootId | None = None
     marks: Marks = ()
 
 
@@ -42,22 +47,30 @@ class MemberView(NamedTuple):
     """What a member has at one moment."""
 
     status: NodeStatus
-    log: Log | None
-    """The Raft log, or `None` if the member belongs to no cluster yet."""
+    raft: RaftState | None
+    """The state of Raft, or `None` if the member belongs to no cluster yet."""
     revision: int
     """Revision of the document."""
 
-    def term_at(self, index: Index) -> Term | None:
-        """Return the term of a log entry, or `None` if the log ends before it.
-
-        A compacted entry gets the term of the log's base. The leader of that term had the same entry.
-        """
-        return None if self.log is None else self.log.term_at(max(index, self.log.base))
+    @property
+    def leader(self) -> BootId | None:
+        """The process of the leader that the member knows, if any."""
+        if self.raft is None or self.status.leader is None:
+            return None
+        process = self.raft.identity if self.status.leader == self.status.member else self.raft.crash_evidence.heard
+        return None if process is None else process.boot
 
 
 def is_contradicted(ages: KeyAges, view: MemberView) -> bool:
     """Return whether there are marks, and the member's log does not show that they are from its history."""
-    return bool(ages.marks) and (view.status.cluster, view.term_at(ages.index)) != (ages.cluster, ages.term)
+    if not ages.marks:
+        return False
+    if view.raft is None or view.status.cluster != ages.cluster:
+        return True
+    has_other_leader = view.leader not in (None, ages.leader)
+    if ages.index < view.raft.log.base:
+        return has_other_leader
+    return view.raft.log.term_at(ages.index) != ages.term or (has_other_leader and view.status.term == ages.term)
 
 
 def advance(ages: KeyAges, view: MemberView, elapsed_s: float) -> KeyAges:
@@ -70,7 +83,7 @@ def advance(ages: KeyAges, view: MemberView, elapsed_s: float) -> KeyAges:
     if not marks or marks[-1][0] < view.revision:
         marks += ((view.revision, 0.0),)
     status = view.status
-    return KeyAges(cluster=status.cluster, index=status.applied_index, term=status.term, marks=marks)
+    return KeyAges(1, status.cluster, status.applied_index, status.term, view.leader, marks)
 
 
 def expired_up_to(ages: KeyAges, view: MemberView, period_s: float) -> int:
@@ -82,9 +95,10 @@ def expired_up_to(ages: KeyAges, view: MemberView, period_s: float) -> int:
 
 def _follows_leader(ages: KeyAges, view: MemberView) -> bool:
     """Return whether the member has applied the entry of the marks, and an entry of the leader that it knows now."""
-    status = view.status
-    applied = status.applied_index
-    return status.leader is not None and applied >= ages.index and view.term_at(applied) == status.term
+    applied = view.status.applied_index
+    if view.raft is None or view.leader is None or applied < ages.index:
+        return False
+    return view.raft.log.term_at(applied) == view.status.term
 
 
 def _aged(marks: Marks, elapsed_s: float) -> Marks:

@@ -262,7 +262,7 @@ def failovers() -> Iterator[str]:
 def key_ages() -> Iterator[str]:
     """What a member remembers of the ages of the keys."""
     marks = (0, 7200.5), (40, 60.25), (88, 0.0)
-    yield small_file.encode(KeyAges(cluster="c1", index=90, term=5, marks=marks)).decode()
+    yield small_file.encode(KeyAges(cluster="c1", index=90, term=5, leader="b", marks=marks)).decode()
 
 
 def programs() -> Iterator[str]:
