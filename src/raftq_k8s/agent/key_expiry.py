@@ -22,8 +22,8 @@ from raftq_k8s.state.document import NoKeysError
 from raftq_k8s.util.control_loop import ControlLoop, all_completed
 
 FILE = "key-ages.json"
-_SAVE_EVERY_S = 10.0
-"""Longest time between two writes of the file. A killed agent loses that much of the ages."""
+_MAX_PAUSE_S = 10.0
+"""Longest time between two writes of the file, and between two checks for due keys. A process can be short-lived."""
 _SEARCH_S = 0.002
 _REST_S = 0.01
 """A search for due keys works for `_SEARCH_S` at a time, and then leaves the processor to others for this long."""
@@ -59,7 +59,10 @@ class KeyExpiry:
         async with asyncio.TaskGroup() as tasks:
             for prefix, period_s in self._periods_s.items():
                 tasks.create_task(self._keep_expiring(prefix, period_s))
-            await self._keep_ages()
+            try:
+                await self._keep_ages()
+            finally:  # a former leader ties its marks to its successor, whose snapshot it may need when it returns
+                self._ages = key_ages.advance(self._ages, self._view(), 0.0)
 
     def _view(self) -> MemberView:
         return MemberView(self._node.status(), self._node.raft_state, self._node.state.document.revision)
@@ -74,21 +77,20 @@ class KeyExpiry:
                 log.info("the periods of expire_keys start again here, because the ages do not match the Raft log")
             self._ages = key_ages.advance(self._ages, view, now - before)
             before = now
-            if is_contradicted or now - saved_at >= min(step_s, _SAVE_EVERY_S):
+            if is_contradicted or now - saved_at >= min(step_s, _MAX_PAUSE_S):
                 saved_at = now
                 await self.save()
             await asyncio.sleep(min(step_s, key_ages.MAX_TICK_S))
 
     async def _keep_expiring(self, prefix: str, period_s: int) -> None:
-        searched_in: Term | None = None
-        oldest = 0  # in the term `searched_in`, no key with this prefix has a lower revision
+        oldest = 1  # no key with this prefix has a lower revision
         while True:
-            await asyncio.sleep(period_s / key_ages.STEPS)
+            await asyncio.sleep(min(period_s / key_ages.STEPS, _MAX_PAUSE_S))
             leadership = self._node.leadership()
             if not leadership.established or self._node.document_differs is not None:
                 continue
             up_to = key_ages.expired_up_to(self._ages, self._view(), period_s)
-            if up_to == 0 or (leadership.term == searched_in and up_to < oldest):
+            if up_to < oldest:
                 continue
             try:
                 oldest = await self._expire(prefix, up_to, leadership.term)
@@ -97,7 +99,6 @@ class KeyExpiry:
             except (TooLarge, VolumeFull, WriteRejected) as error:
                 self._loop.report(f"cannot delete the expired keys under {prefix!r}", error, source=prefix)
                 continue
-            searched_in = leadership.term
             self._loop.resolved(f"the expired keys under {prefix!r} are deleted again", source=prefix)
 
     async def _expire(self, prefix: str, up_to: int, term: Term) -> int:

@@ -1,14 +1,17 @@
 """How the leader searches and deletes, with a real document and a node that commits at once."""
 
 import asyncio
+import itertools
 import logging
+from copy import replace
 
 import pytest
 
-from raftq_k8s.agent import key_expiry
-from raftq_k8s.agent.key_expiry import KeyExpiry
+from raftq_k8s.agent import key_expiry, small_file
+from raftq_k8s.agent.key_expiry import FILE, KeyExpiry
 from raftq_k8s.node import key_ages
 from raftq_k8s.node.errors import OutcomeUnknown, VolumeFull
+from raftq_k8s.node.key_ages import KeyAges
 from raftq_k8s.node.status import UNSTARTED
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.state.commands import PutKey, ReplaceDocument
@@ -28,6 +31,7 @@ class Node:
         self.index = 0
         self.established = True
         self.up_to = 0
+        self.reported = replace(UNSTARTED, incarnation="i0")
         self.before_commit = []
         """Commands that are committed before the next submitted one, or errors that it raises."""
 
@@ -45,7 +49,7 @@ class Node:
         return [key for key, _ in self.state.document.items()]
 
     def status(self):
-        return UNSTARTED
+        return self.reported
 
     def leadership(self):
         return LeadershipState("leader", TERM, "a", self.established)
@@ -145,3 +149,52 @@ async def test_deletions_are_paced_unless_the_period_needs_more(node, tmp_path, 
     up_to = node.put(*(f"order/{number}" for number in range(1100)))
     await KeyExpiry(node, tmp_path, {"order/": period_s})._expire("order/", up_to, TERM)
     assert (pauses, node.keys) == ([(pause_s, 1100 - 512), (pause_s, 1100 - 1024)], [])
+
+
+async def test_search_of_a_large_document_leaves_time_for_other_work(node, tmp_path, monkeypatch):
+    clock = itertools.count()
+    monkeypatch.setattr(key_expiry, "time", type("Clock", (), {"monotonic": lambda: next(clock)}))
+    node.put(*(f"order/{number}" for number in range(2000)))
+    search = asyncio.create_task(KeyExpiry(node, tmp_path, {"order/": 60})._expire("order/", 0, TERM))
+    await asyncio.sleep(0)
+    assert not search.done()
+    assert await search == 1
+
+
+@pytest.fixture
+async def monthly(node, tmp_path, monkeypatch):
+    """Runs a rule of 30 days. The ages show the document's revision at the latest call of `advance`."""
+    monkeypatch.setattr(key_expiry, "_MAX_PAUSE_S", 0.01)
+    monkeypatch.setattr(key_ages, "MAX_TICK_S", 0.01)
+    monkeypatch.setattr(key_ages, "expired_up_to", lambda *_: node.up_to)
+    monkeypatch.setattr(key_ages, "advance", lambda _, view, elapsed_s: KeyAges(index=view.revision))
+    expiry = KeyExpiry(node, tmp_path, {"order/": 30 * 86400})
+    expiry.running = asyncio.create_task(expiry.run())
+    yield expiry
+    expiry.running.cancel()
+
+
+def saved_index(folder):
+    return (folder / FILE).exists() and small_file.decode((folder / FILE).read_bytes(), KeyAges).index
+
+
+async def test_short_lived_process_deletes_keys_and_saves_ages_although_the_period_is_long(node, monthly, tmp_path):
+    node.up_to = node.put("order/a")
+    await until(lambda: not node.keys, "the deletion")
+    await until(lambda: saved_index(tmp_path) == node.index, "the file")
+
+
+async def test_ages_are_brought_up_to_date_when_the_agent_stops(node, monthly, tmp_path):
+    await asyncio.sleep(0)
+    node.put("other")
+    monthly.running.cancel()
+    await asyncio.wait([monthly.running])
+    await monthly.save()
+    assert saved_index(tmp_path) == 1
+
+
+@pytest.mark.parametrize("status", [{"incarnation": None}, {"volume_full": True}], ids=["locked", "full"])
+async def test_volume_that_is_locked_or_full_is_left_alone(node, tmp_path, status):
+    node.reported = replace(node.reported, **status)
+    await KeyExpiry(node, tmp_path, {"order/": 60}).save()
+    assert not list(tmp_path.iterdir())

@@ -128,6 +128,21 @@ def test_ages_of_another_cluster_are_forgotten(members):
     assert advance(foreign, members.view("a"), TICK_S) == KeyAges()
 
 
+def test_ages_are_forgotten_if_another_process_leads_their_term(members):
+    assert advance(replace(members.ages["a"], leader="another"), members.view("a"), TICK_S) == KeyAges()
+
+
+@pytest.mark.parametrize("lacks", ["the entry of the marks", "an entry of the leader"])
+def test_ages_neither_count_nor_change_until_the_member_has_applied(members, lacks):
+    members.put("new")
+    members.wait(PERIOD_S)
+    ages, view = members.ages["a"], members.view("a")
+    changed = {"applied_index": ages.index - 1} if lacks == "the entry of the marks" else {"term": ages.term + 1}
+    behind = view._replace(status=replace(view.status, **changed))
+    assert expired_up_to(ages, view, PERIOD_S) > expired_up_to(ages, behind, PERIOD_S) == 0
+    assert advance(ages, behind, TICK_S) == ages
+
+
 def test_marks_of_years_fit_the_file_and_are_at_most_a_step_late(members):
     view = members.view("a")
     ages = KeyAges()
