@@ -1,17 +1,20 @@
-"""Finds the values in the Secret `NAME-auth` that do not work. The agents and `raftq doctor` share these rules.
+"""Generates values for the Secret `NAME-auth`, and finds those that do not work, also for `raftq doctor`.
 
 Clients mount the Secret, whereas an agent keeps its copy of a value that it refuses. The two then disagree, although
 every pod stays Ready. No text that this module returns quotes a value.
 """
 
+import secrets
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftq_k8s.controllers import generated_ca
 from raftq_k8s.controllers.auth_copies import READ_TOKEN
 from raftq_k8s.transport.authentication import parse_secrets
 from raftq_k8s.util.agent_address import split_tokens
 from raftq_k8s.util.text_input import decode_text
+
+_RANDOM_BYTES: Final = 32
 
 
 class ValueProblem(NamedTuple):
@@ -22,6 +25,11 @@ class ValueProblem(NamedTuple):
     found: str
     """What is wrong, worded to follow the name of the Secret."""
     remedy: str
+
+
+def generate_value() -> bytes:
+    """Return a random value for a token or the shared secret."""
+    return secrets.token_urlsafe(_RANDOM_BYTES).encode()
 
 
 def find_problems(values: Mapping[str, bytes], names: Sequence[str], now_s: float) -> list[ValueProblem]:

@@ -6,8 +6,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from copy import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
+from aiohttp import web
 
 from raftq_k8s.controllers.auth_secret import AuthSecret, AuthTimings
 from raftq_k8s.controllers.pod_model import PodSet
@@ -56,11 +58,12 @@ class Reader:
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         await self.secret.obtain()
-        task = asyncio.create_task(self.secret.run())
+        tasks = [asyncio.create_task(each.run()) for each in (self.secret, self.secret.read_token)]
         try:
             yield
         finally:
-            task.cancel()
+            for task in tasks:
+                task.cancel()
 
 
 @pytest.fixture
@@ -134,7 +137,93 @@ async def test_refused_write_is_not_repeated_and_holds_up_nothing(
         await api.until(lambda: agent.copied() == "added later")
         agent.mount(OTHERS)
         await api.until(lambda: agent.copied() is None)
-    assert len(logged(caplog, "controllers.auth_secret")) == 1
+    assert len(logged(caplog, "controllers.read_token")) == 1
+
+
+async def test_copy_stays_in_use_after_a_restart_while_the_mount_lags_and_the_api_fails(
+    api: FakeKubeApi, agent: Reader
+) -> None:
+    api.refuse = lambda request: 503
+    agent.copy(OTHERS | {KEY: "r"})
+    agent.mount(OTHERS)
+    async with agent.running():
+        await api.until(lambda: len(api.requests) > 3)
+        assert agent.copied() == "r"
+
+
+@pytest.mark.parametrize(("method", "status"), [("GET", 403), ("PATCH", 422), ("PATCH", 503)])
+async def test_copy_is_dropped_if_the_api_refuses_to_show_the_key_or_lacks_it(
+    api: FakeKubeApi, agent: Reader, method: str, status: int
+) -> None:
+    api.refuse = lambda request: status if request.method == method else None
+    agent.copy(OTHERS | {KEY: "revoked"})
+    agent.mount(OTHERS)
+    async with agent.running():
+        await api.until(lambda: agent.copied() is None)
+    assert KEY not in written(api)
+
+
+async def test_copy_outlasts_an_emptied_secret_while_the_mount_lags(api: FakeKubeApi, agent: Reader) -> None:
+    api.create_secret(NAME)
+    agent.copy(OTHERS | {KEY: "r"})
+    agent.mount(OTHERS)
+    async with agent.running():
+        await api.until(lambda: len(api.requests) > 3)
+        agent.secret.request_check()
+        await api.until(lambda: "token" in written(api))
+    assert written(api) == OTHERS | {KEY: "r"}
+
+
+@pytest.mark.parametrize("remover", ["owner", "admission"])
+async def test_agent_gives_up_if_the_key_is_removed_before_the_mount_shows_it(
+    api: FakeKubeApi, agent: Reader, remover: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    def drop_key(request: web.Request, body: Any) -> None:
+        if request.method == "PATCH":
+            del body["data"][KEY]
+
+    if remover == "admission":
+        api.before = drop_key
+    agent.mount(OTHERS)
+    async with agent.running():
+        if remover == "owner":
+            await api.until(agent.copied)
+            api.create_secret(NAME, **OTHERS)
+        await api.until(lambda: logged(caplog, "controllers.read_token"))
+        requests = len(api.requests)
+        agent.mount(OTHERS | {"token": "rotated"})
+        await agent.reconciled(30)
+    assert (agent.copied(), agent.copied("token")) == (None, "rotated")
+    assert (api.statuses("PATCH"), len(api.requests)) == ([200], requests)
+    assert len(logged(caplog, "controllers.read_token")) == 1
+
+
+async def test_other_keys_are_copied_while_the_request_for_the_read_token_hangs(
+    api: FakeKubeApi, client: KubeClient, agent: Reader, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_hanging = asyncio.Event()
+
+    async def hang(*arguments: object) -> None:
+        is_hanging.set()
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(client, "get", hang)
+    agent.mount(OTHERS)
+    async with agent.running():
+        await api.until(is_hanging.is_set)
+        agent.mount(OTHERS | {"token": "rotated"})
+        await api.until(lambda: agent.copied("token") == "rotated")
+
+
+async def test_rotation_is_followed_at_a_steady_pace_if_the_mount_omits_the_key(
+    api: FakeKubeApi, client: KubeClient, tmp_path: Path
+) -> None:
+    agent = Reader(api, client, tmp_path, replace(FAST, rare_check=LONG))
+    agent.mount(OTHERS)
+    async with agent.running():
+        await api.until(lambda: len(api.requests) > 20)  # a delay that doubles would by now be an hour
+        api.create_secret(NAME, **OTHERS | {KEY: "rotated"})
+        await api.until(lambda: agent.copied() == "rotated")
 
 
 async def test_write_is_repeated_after_a_transient_failure(api: FakeKubeApi, agent: Reader) -> None:
@@ -165,8 +254,7 @@ async def test_read_token_that_was_deleted_during_a_rollback_does_not_return(api
     agent.copy(OTHERS | {KEY: "revoked"})
     agent.mount(OTHERS)
     async with agent.running():
-        assert agent.copied() is None
-        await api.until(agent.copied)
+        await api.until(lambda: agent.copied() not in (None, "revoked"))
     assert agent.copied() == written(api)[KEY] != "revoked"
 
 
@@ -175,7 +263,10 @@ async def test_deleting_the_key_replaces_the_read_token(api: FakeKubeApi, agent:
     async with agent.running():
         await agent.reconciled(2)
         assert api.requests == []
+        api.refuse = lambda request: 503
         agent.mount(OTHERS)
+        await api.until(lambda: agent.copied() is None)
+        api.refuse = lambda request: None
         await api.until(lambda: agent.copied() not in (None, "revoked"))
     assert agent.copied() == written(api)[KEY]
 
