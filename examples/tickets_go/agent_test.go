@@ -660,6 +660,18 @@ func TestAllowFollowerCommitsWhoeverLeads(t *testing.T) {
 	s.wantDocument(map[string]string{"n": "4"})
 }
 
+func TestLeaderWithAllowFollowerMayListKeysAndSendsItsTerm(t *testing.T) {
+	s := newScene(t)
+	s.AllowFollower = true
+	s.change(func(f *fakeAgent) { f.interfere = rejecting(`"term":`, 413) })
+	mayList := false
+	call := func(tx *Tx) error { mayList = !tx.isOnFollower; return nil }
+	s.wantOutcomes([]error{transact(context.Background(), s.Agent, call)}, ErrInvalid)
+	if !mayList {
+		t.Error("the leader would refuse a listing")
+	}
+}
+
 func TestFollowerRefusesOnlyTheCallThatListsKeys(t *testing.T) {
 	s := newScene(t)
 	s.AllowFollower = true

@@ -81,7 +81,7 @@ class AgentStore:
         self._is_local = is_loopback(urlsplit(response.server).hostname or "")
         if leader.is_me:
             return leader.term
-        remedy = f"make this call in the pod of {leader.id}, or use State(leader_only=False) if it lists no keys"
+        remedy = f"make this call in the pod of {leader.id}; a follower needs leader_only=False, and cannot list keys"
         if not self._is_local:
             remedy = f"{leader.id} leads, and State needs the agent in this pod, at localhost, not a Service's address"
         message = f"the agent at {response.server} is not the leader: {remedy}"
