@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from raftq_k8s.config.resolve import PROFILES
 from raftq_k8s.util import reloading_file
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
 from tests.support import timeouts
@@ -192,3 +193,29 @@ def test_value_stays_in_use_until_a_hung_volume_returns(load: CountedLoad, monke
     assert len(calls) <= 1
     has_returned.set()
     eventually(lambda: file.get_last_valid() == "second")
+
+
+def test_result_that_comes_too_late_is_used_at_the_next_check(
+    load: CountedLoad, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = ReloadingFile("token", [load.path], load, may_hang=True)
+    file.get()
+    load.path.write_text("second")
+    may_return = threading.Semaphore(0)
+    version = reloading_file._version
+
+    def slow_version(path: Path) -> object:
+        may_return.acquire(timeout=timeouts.CONDITION_S)
+        return version(path)
+
+    monkeypatch.setattr(reloading_file, "_version", slow_version)
+    for expected in "first", "second":
+        assert file.get_last_valid() == expected
+        may_return.release()
+        assert file._stat_thread is not None
+        file._stat_thread.join()
+
+
+def test_waits_for_the_four_tokens_and_the_shared_secret_on_a_hung_volume_cause_no_election() -> None:
+    blocked_ms = 5 * reloading_file._STAT_TIMEOUT_S * 1000
+    assert blocked_ms + PROFILES["fast"].heartbeat < PROFILES["fast"].minimum_election
