@@ -7,13 +7,14 @@
 {{- $tokenFile := include "raftq.setting" (list . "token_file" "") -}}
 {{- if $auth.enabled }}
 
-{{ $auth.reads | ternary "Clients and the web UI need the API token." "Reading or writing data needs the API token." }}
+{{ $auth.reads | ternary "Clients and the web UI need a token." "Reading or writing data needs a token." }}
 {{- if and $tokenFile (ne $tokenFile (include "raftq.tokenFile" (list . "token"))) }}
-The agents read it from {{ $tokenFile }}.
+The agents read the API token from {{ $tokenFile }}.
 {{- else }}
-To print it:
+To print the API token, for writers:
   {{ $kubectl }} get secret {{ include "raftq.tokenSecret" . }} \
     -o jsonpath='{.data.token}' | base64 -d | head -n 1
+Give readers the key read-token instead{{ if $auth.secretName }}, if your Secret has it{{ end }}.
 {{- end }}
 {{- end }}
 {{- if $auth.adminToken }}
