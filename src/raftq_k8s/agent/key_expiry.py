@@ -59,10 +59,7 @@ class KeyExpiry:
         async with asyncio.TaskGroup() as tasks:
             for prefix, period_s in self._periods_s.items():
                 tasks.create_task(self._keep_expiring(prefix, period_s))
-            try:
-                await self._keep_ages()
-            finally:  # a former leader ties its marks to its successor, whose snapshot it may need when it returns
-                self._ages = key_ages.advance(self._ages, self._view(), 0.0)
+            await self._keep_ages()
 
     def _view(self) -> MemberView:
         return MemberView(self._node.status(), self._node.raft_state, self._node.state.document.revision)

@@ -4,7 +4,8 @@ A Secret is complete without the key `read-token`, so these requests have a loop
 `AuthSecret` remains the only writer of the copies.
 
 The kubelet may be slow, and a mount may omit the key, so a starting agent keeps its copy. It drops the copy when the
-key disappears from the mount, or when the Kubernetes API shows that the key is absent or refuses the request.
+key disappears from the mount, when the Kubernetes API shows that the key is absent, or when that API has not confirmed
+the key for a minute or two.
 
 If the Secret lacks the key, the agent generates a new value. It does not restore the old one, which may have been
 revoked while the agents did not use the key, as after a rollback. If that write is refused, or the key is gone again
@@ -20,6 +21,7 @@ from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid, KubeNotFound
 from raftq_k8s.kube.resources import SECRETS
 from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
+from raftq_k8s.util.control_loop import loop_time
 
 log = logging.getLogger(__name__)
 
@@ -39,6 +41,8 @@ class ReadToken(Reconciler):
         self._on_change = on_change
         self._interval_s = interval_s
         self._is_needed = False
+        self._trusted_until = 0.0
+        """The event loop time after which a failed request ends the use of `value`, which may have been revoked."""
         self._may_write = True
         """Whether the agent has neither written the key nor found it in the Secret since the mount last had it."""
 
@@ -50,6 +54,7 @@ class ReadToken(Reconciler):
             self._may_write = True
         elif not self._is_needed:
             self._is_needed = True
+            self._trusted_until = loop_time() + self._interval_s
             self.enqueue()
         return mounted if self.value is None else {**mounted, READ_TOKEN: self.value}
 
@@ -58,8 +63,11 @@ class ReadToken(Reconciler):
             return Result()
         try:
             found = await self._client.get(SECRETS, self._name)
-        except (KubeForbidden, KubeInvalid, KubeNotFound) as error:
-            return self._give_up("the mount lacks it, and the Secret cannot be read", error)
+        except KubeError:
+            if loop_time() > self._trusted_until:
+                self._use(None)
+            raise
+        self._trusted_until = loop_time() + 2 * self._interval_s
         values = without_empty(found.data or {})
         if not values.keys() >= ALWAYS:  # the Secret was emptied, and `AuthSecret` needs the copy to restore it
             return Result(self._interval_s)
@@ -68,7 +76,8 @@ class ReadToken(Reconciler):
             self._may_write = False
             return Result(self._interval_s)
         if not self._may_write:
-            return self._give_up("something has removed it again. If you need it, add it where the Secret is managed")
+            remedy = "If you need it, restart an agent, or add the key where the Secret is managed"
+            return self._give_up(f"something has removed it again. {remedy}")
         state = {"uid": found.metadata.uid, "resourceVersion": found.metadata.resource_version}
         try:
             await self._client.patch(SECRETS, self._name, {"metadata": state, "data": {READ_TOKEN: generate_value()}})

@@ -12,7 +12,8 @@ applied an entry of the current leader, because that leader could otherwise stil
 
 A restored cluster can also use a term a second time, so the marks name the process that led that term too. Another
 leader of the same term contradicts them. So does any other leader once the entry is compacted, because that leader's
-snapshot may have replaced the document.
+snapshot may have replaced the document. One accident stays undetected: marks from a history that a restore has
+discarded, beside the database of another history with the same index and term. A restore of whole volumes avoids it.
 """
 
 from typing import Final, Literal, NamedTuple

@@ -169,9 +169,9 @@ async def monthly(node, tmp_path, monkeypatch):
     monkeypatch.setattr(key_ages, "expired_up_to", lambda *_: node.up_to)
     monkeypatch.setattr(key_ages, "advance", lambda _, view, elapsed_s: KeyAges(index=view.revision))
     expiry = KeyExpiry(node, tmp_path, {"order/": 30 * 86400})
-    expiry.running = asyncio.create_task(expiry.run())
-    yield expiry
-    expiry.running.cancel()
+    running = asyncio.create_task(expiry.run())
+    yield
+    running.cancel()
 
 
 def saved_index(folder):
@@ -182,15 +182,6 @@ async def test_short_lived_process_deletes_keys_and_saves_ages_although_the_peri
     node.up_to = node.put("order/a")
     await until(lambda: not node.keys, "the deletion")
     await until(lambda: saved_index(tmp_path) == node.index, "the file")
-
-
-async def test_ages_are_brought_up_to_date_when_the_agent_stops(node, monthly, tmp_path):
-    await asyncio.sleep(0)
-    node.put("other")
-    monthly.running.cancel()
-    await asyncio.wait([monthly.running])
-    await monthly.save()
-    assert saved_index(tmp_path) == 1
 
 
 @pytest.mark.parametrize("status", [{"incarnation": None}, {"volume_full": True}], ids=["locked", "full"])

@@ -141,8 +141,9 @@ async def test_refused_write_is_not_repeated_and_holds_up_nothing(
 
 
 async def test_copy_stays_in_use_after_a_restart_while_the_mount_lags_and_the_api_fails(
-    api: FakeKubeApi, agent: Reader
+    api: FakeKubeApi, client: KubeClient, tmp_path: Path
 ) -> None:
+    agent = Reader(api, client, tmp_path, replace(FAST, check=LONG))
     api.refuse = lambda request: 503
     agent.copy(OTHERS | {KEY: "r"})
     agent.mount(OTHERS)
@@ -151,11 +152,21 @@ async def test_copy_stays_in_use_after_a_restart_while_the_mount_lags_and_the_ap
         assert agent.copied() == "r"
 
 
-@pytest.mark.parametrize(("method", "status"), [("GET", 403), ("PATCH", 422), ("PATCH", 503)])
-async def test_copy_is_dropped_if_the_api_refuses_to_show_the_key_or_lacks_it(
-    api: FakeKubeApi, agent: Reader, method: str, status: int
-) -> None:
-    api.refuse = lambda request: status if request.method == method else None
+@pytest.mark.parametrize("status", [403, 503])
+async def test_copy_is_dropped_until_the_api_confirms_it_again(api: FakeKubeApi, agent: Reader, status: int) -> None:
+    api.create_secret(NAME, **OTHERS, **{KEY: "r"})
+    api.refuse = lambda request: status
+    agent.copy(OTHERS | {KEY: "r"})
+    agent.mount(OTHERS)
+    async with agent.running():
+        await api.until(lambda: agent.copied() is None)
+        api.refuse = lambda request: None
+        await api.until(lambda: agent.copied() == "r")
+
+
+@pytest.mark.parametrize("status", [422, 503])
+async def test_copy_is_dropped_if_the_secret_lacks_the_key(api: FakeKubeApi, agent: Reader, status: int) -> None:
+    refuse_writes(api, status)
     agent.copy(OTHERS | {KEY: "revoked"})
     agent.mount(OTHERS)
     async with agent.running():

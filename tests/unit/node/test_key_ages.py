@@ -163,7 +163,8 @@ def early_keys(seed):
     rng = Random(seed)
     members = AgingMembers(seed, entries_kept=rng.choice([0, 1000]))
     copies = defaultdict(list)
-    for _ in range(14):
+    restored_in = -1
+    for step in range(14):
         for name in members.volumes:
             copies[name].append((members.copy(name), members.files[name]))
         members.put(*(f"k{rng.randrange(30)}" for _ in range(rng.choice([1, 3, 20]))))
@@ -183,8 +184,10 @@ def early_keys(seed):
                 chosen = {each: copies[each][moment] for each in NAMES}
                 chosen[name] = members.copy(name), members.files[name]
                 members.restore({each: volume for each, (volume, _) in chosen.items()})
-                if rng.random() < 0.7:  # a restore of single files can leave the newer file of ages
+                # A restore of single files can leave the newer ages. `key_ages.py` detects those of the same history.
+                if rng.random() < 0.7 or moment <= restored_in:
                     members.files.update({each: file for each, (_, file) in chosen.items()})
+                restored_in = step
                 members.volumes = {each: members.copy(each) for each in NAMES}
                 members.start(*(each for each in NAMES if each != name))
                 members.wait(3)

@@ -2,12 +2,12 @@
 
 import logging
 import threading
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from raftq_k8s.config.resolve import PROFILES
 from raftq_k8s.util import reloading_file
 from raftq_k8s.util.reloading_file import ReloadingFile, UnusableFile
 from tests.support import timeouts
@@ -216,6 +216,16 @@ def test_result_that_comes_too_late_is_used_at_the_next_check(
         file._stat_thread.join()
 
 
-def test_waits_for_the_four_tokens_and_the_shared_secret_on_a_hung_volume_cause_no_election() -> None:
-    blocked_ms = 5 * reloading_file._STAT_TIMEOUT_S * 1000
-    assert blocked_ms + PROFILES["fast"].heartbeat < PROFILES["fast"].minimum_election
+def test_hung_volume_blocks_the_caller_for_only_one_of_its_files(
+    load: CountedLoad, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = [ReloadingFile("token", [load.path], load, may_hang=True) for _ in range(3)]
+    assert [each.get() for each in files] == ["first"] * 3
+    has_returned = threading.Event()
+    waits = []
+    monkeypatch.setattr(reloading_file, "_awaited", deque(maxlen=1))
+    monkeypatch.setattr(reloading_file, "_version", lambda _: has_returned.wait(timeouts.CONDITION_S))
+    monkeypatch.setattr(reloading_file.Thread, "join", lambda _, seconds: waits.append(seconds))
+    assert [each.get() for each in files] == ["first"] * 3
+    has_returned.set()
+    assert len(waits) == 1
