@@ -5,7 +5,7 @@ A Secret is complete without the key `read-token`, so these requests have a loop
 
 The kubelet may be slow, and a mount may omit the key, so a starting agent keeps its copy. It drops the copy when the
 key disappears from the mount, when the Kubernetes API shows that the key is absent, or when that API has not confirmed
-the key for a minute or two.
+the key for one to three minutes.
 
 If the Secret lacks the key, the agent generates a new value. It does not restore the old one, which may have been
 revoked while the agents did not use the key, as after a rollback. If that write is refused, or the key is gone again
@@ -89,7 +89,7 @@ class ReadToken(Reconciler):
         return Result(0.0)  # an admission webhook may have dropped the key
 
     def describe_failure(self, error: KubeError) -> str:
-        return f"cannot read or add the key {READ_TOKEN} of Secret {self._name} (will retry)"
+        return f"cannot read or add the key {READ_TOKEN} of Secret {self._name} (will retry; readers may be refused)"
 
     def _use(self, value: bytes | None) -> None:
         if value != self.value:

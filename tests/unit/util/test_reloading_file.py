@@ -216,7 +216,7 @@ def test_result_that_comes_too_late_is_used_at_the_next_check(
         file._stat_thread.join()
 
 
-def test_hung_volume_blocks_the_caller_for_only_one_of_its_files(
+def test_only_the_first_file_of_a_hung_volume_gets_the_full_timeout(
     load: CountedLoad, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = [ReloadingFile("token", [load.path], load, may_hang=True) for _ in range(3)]
@@ -228,4 +228,4 @@ def test_hung_volume_blocks_the_caller_for_only_one_of_its_files(
     monkeypatch.setattr(reloading_file.Thread, "join", lambda _, seconds: waits.append(seconds))
     assert [each.get() for each in files] == ["first"] * 3
     has_returned.set()
-    assert len(waits) == 1
+    assert waits == [reloading_file._STAT_TIMEOUT_S, *[reloading_file._BRIEF_TIMEOUT_S] * 2]
