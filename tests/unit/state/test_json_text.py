@@ -209,6 +209,19 @@ def test_patch_keeps_text_of_new_values() -> None:
     assert merged(b"[1]", b'{"a" : { "b":1.10 } }') == b'{"a" : { "b":1.10 } }'
 
 
+def test_small_patch_does_not_copy_each_member_of_a_large_object() -> None:
+    value = b'"%b"' % (b"x" * 1000)
+    target = b"{%b}" % b",".join(b'"%d":%b' % (number, value) for number in range(1000))
+    tracemalloc.start()
+    try:
+        result = merged(target, b'{"ann":1}')
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert result == target[:-1] + b',"ann":1}'
+    assert peak_bytes < 2 * len(target)
+
+
 def test_merge_cost_is_bounded() -> None:
     deep = b'{"a":{"a":{"a":1}}}'
     looked_through = sum(
