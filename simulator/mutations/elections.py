@@ -23,6 +23,7 @@ from simulator.mutations.fault_plans import (
     restart_before_crash,
     restart_before_transfer,
     survivor_behind_ineligible_member,
+    survivor_missed_promotion,
     without_lease_reads,
 )
 from simulator.mutations.registry import Mutation, mutation, register
@@ -147,6 +148,17 @@ def _forget_postponed_election(state: RaftState) -> None:
     adjust_plan=survivor_behind_ineligible_member,
 )
 def _keep_blocking(state: RaftState, candidate: MemberId, now: Instant) -> None:
+    pass
+
+
+@mutation(
+    "no-offer-to-lead",
+    Invariant.LIVENESS,
+    "a member that has missed a membership change never asks the voter that may not lead",
+    election._offer_to_lead,
+    adjust_plan=survivor_missed_promotion,
+)
+def _ask_only_known_voters(state: RaftState) -> None:
     pass
 
 

@@ -149,6 +149,18 @@ def survivor_behind_ineligible_member(plan: FaultPlan) -> FaultPlan:
     return replace(ineligible_member_ahead(plan), duration=1499.0, lost_members=1)
 
 
+def survivor_missed_promotion(plan: FaultPlan) -> FaultPlan:
+    """A learner is cut off just before its promotion. The leader is then lost, and no other voter may lead."""
+    faults = (
+        Fault("nofailover", 0.0, node=1),
+        Fault("nofailover", 0.0, node=2),
+        Fault("pause-cluster", 1000.0, 1000.0),
+        Fault("join", 1100.0, node=3),
+        Fault("partition", 1990.0, 10_000.0, node=3),
+    )
+    return replace(calm_plan(plan.seed, size=4, duration=2500.0), initial_members=3, faults=faults, lost_members=1)
+
+
 def cut_off_during_change(plan: FaultPlan) -> FaultPlan:
     """Frequent configuration changes; a moment before each of them one member is cut off.
 

@@ -50,6 +50,7 @@ def test_mutation_is_caught(name: str) -> None:
     "name",
     [
         "ineligible-blocks-election",
+        "no-offer-to-lead",
         "eligibility-ignored",
         "period-lowered-too-early",
         "period-never-lowered",

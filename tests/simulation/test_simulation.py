@@ -36,6 +36,10 @@ def test_liveness_allows_for_the_timeout_of_a_disk_that_was_slow() -> None:
     assert simulate(swarm_plan(SLOW_DISK_SEED, duration=8_000.0)).violation is None
 
 
+def test_voter_that_has_no_log_is_elected_beside_an_ineligible_voter() -> None:
+    assert simulate(plan_for_seed(174551, tuple(FAULT_KINDS), 20_000.0)).violation is None
+
+
 @pytest.mark.slow
 def test_disk_that_was_slow_in_one_election_does_not_delay_the_next() -> None:
     saved = Path(__file__).with_name("slow_disk_delays_a_later_election.json")

@@ -25,6 +25,11 @@ election. If it has turned down candidates for about an election timeout, it ans
 campaign of its own, and uses the term only to pass on its log (`transfer`). Each campaign needs a new request, so the
 term stops rising when no candidate is left.
 
+**Missed membership changes.** A node with an outdated configuration may not know that it is a voter, or that the
+ineligible node is one, and so would never ask it. At each election timeout, an eligible node therefore also sends a
+pre-vote to the peers that it does not ask for a vote. That request claims an empty log, so every peer with entries
+turns it down, and it has no effect but to trigger the previous rule. The answers count in no election.
+
 **Split votes.** If two nodes asked for pre-votes at the same time, both would get them, and each would then vote for
 itself. So a node that grants a pre-vote to a node with a lower name abandons its own pre-vote. In slow networks, such
 simultaneous requests are the usual case.
@@ -35,7 +40,19 @@ from raftq_k8s.raft.messages import Entry, EntryKind, TimeoutNow, VoteRequest, V
 from raftq_k8s.raft.progress import Candidate, Follower, Leader, PreCandidate
 from raftq_k8s.raft.quorum import VoteResult, vote_result
 from raftq_k8s.raft.state import RaftState
-from raftq_k8s.raft.types import FOREVER, NEVER, NO_TRANSFER, Index, Instant, MemberId, Milliseconds, Term, TransferId
+from raftq_k8s.raft.types import (
+    FOREVER,
+    NEVER,
+    NO_INDEX,
+    NO_TERM,
+    NO_TRANSFER,
+    Index,
+    Instant,
+    MemberId,
+    Milliseconds,
+    Term,
+    TransferId,
+)
 
 TURN: Milliseconds = 10.0
 """Delay in milliseconds between the elections of different followers. When the leader is lost, the followers start
@@ -68,11 +85,27 @@ def campaign_if_due(state: RaftState, now: Instant) -> None:
         elif state.is_loading:
             state.become_follower(state.term, None, now)
             state.election_at = FOREVER
-        elif state.eligible and _may_stand(state):
-            start_pre_vote(state, now)
         else:
-            state.become_follower(state.term, None, now)
-            state.reset_election_timer(now)
+            if state.eligible and _may_stand(state):
+                start_pre_vote(state, now)
+            else:
+                state.become_follower(state.term, None, now)
+                state.reset_election_timer(now)
+            _offer_to_lead(state)
+
+
+def _offer_to_lead(state: RaftState) -> None:
+    """Send a pre-vote that claims an empty log to each peer that this node does not ask for a vote.
+
+    The peers come from the handshakes, because the configuration may lack a peer or name its previous volume.
+    """
+    if not state.eligible or other_clusters.open_question(state) is not None:
+        return
+    asked = state.configuration.all_voters if state.may_campaign else ()
+    term = Term(state.term + 1)
+    for peer, process in state.accepted.items():
+        if not (peer in asked and state.is_current_member(peer)):
+            state.send(VoteRequest(state.me, peer, term, process.incarnation, NO_INDEX, NO_TERM, pre_vote=True))
 
 
 def _may_stand(state: RaftState) -> bool:
@@ -224,11 +257,13 @@ def on_vote_response(state: RaftState, response: VoteResponse, now: Instant) -> 
 
 
 def _is_answer_to_pre_vote(state: RaftState, response: VoteResponse) -> bool:
-    """Return whether the term in `response` fits this node's current pre-vote.
+    """Return whether `response` is from a voter, and its term fits this node's current pre-vote.
 
     A granted pre-vote must carry the next term. A refusal carries the voter's own term, which may be the current term
     or any earlier one.
     """
+    if response.source not in state.configuration.all_voters:
+        return False
     return response.term == state.term + 1 if response.granted else response.term <= state.term
 
 
