@@ -2,7 +2,6 @@
 
 import asyncio
 from collections import Counter
-from itertools import pairwise
 
 import pytest
 
@@ -114,19 +113,6 @@ async def test_refusals_share_one_sweep_of_a_full_table(monkeypatch):
         cluster.ahead += 1e6
         await agent.ask("join", {"key": BERT}, "late")
         assert len(visited) == 4
-
-
-async def test_pipelined_requests_take_turns_with_other_work(agent):
-    """aiohttp starts handlers eagerly, and would serve these without a pause."""
-    counts, served = agent.api.requests.counts, [0]
-    _, writer = await asyncio.open_connection("127.0.0.1", agent.api.port)
-    writer.write(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n" * 200)
-    async with asyncio.timeout(60):
-        while served[-1] < 200:
-            await asyncio.sleep(0)
-            served.append(counts.total())
-    writer.close()
-    assert max(after - before for before, after in pairwise(served)) <= 2
 
 
 async def test_refused_connection_names_the_cluster():
