@@ -9,7 +9,7 @@ from typing import Final
 
 from raftq_k8s.status.verdict.facts import MOVING_S, ClusterView
 from raftq_k8s.status.verdict.problems import APPLICATION_UNHEALTHY, PROXY_WITHOUT_LEADER, find_direct_route_fault
-from raftq_k8s.status.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic
+from raftq_k8s.status.verdict.traffic import TrafficState, TrafficVerdict, judge_traffic, moving_traffic
 
 TRAFFIC_VALUES: Final = {
     TrafficState.DOWN: 0,
@@ -43,7 +43,7 @@ def judge_scrape(view: ClusterView) -> TrafficVerdict:
     """Return the verdict for `raftq_traffic_state`, which shows no outage while the routes are moving."""
     traffic = judge_traffic(view)
     if traffic.state in (TrafficState.DOWN, TrafficState.IMPAIRED) and _is_moving(view):
-        return TrafficVerdict(TrafficState.UNKNOWN, f"Traffic is moving to the leader {view.leader}")
+        return moving_traffic(view)
     return traffic
 
 

@@ -86,6 +86,11 @@ def judge_traffic(view: ClusterView | None, installation: Installation = _UNREAD
     return TrafficVerdict(state, "Separate clusters exist", clusters)
 
 
+def moving_traffic(view: ClusterView) -> TrafficVerdict:
+    """Return the verdict that replaces an outage while the routes are still moving to a new leader."""
+    return TrafficVerdict(TrafficState.UNKNOWN, f"Traffic is moving to the leader {view.leader}")
+
+
 def _judge_one_cluster(view: ClusterView | None, installation: Installation) -> TrafficVerdict:
     routes = installation.routes or ()
     if installation.has_lost_agent and installation.routes is not None and not routes:
