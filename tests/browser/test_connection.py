@@ -76,8 +76,10 @@ async def enter_wrong_tokens(page):
     await expect(field).to_be_focused()
     await expect(alert).to_have_count(0)
     await expect(page.get_by_text("Bearer")).to_have_count(0)
-    await enter_token(page, "\u201cwrong\u201d")  # no header can contain these quotation marks
-    await field.clear()
+    for unsendable in "\u201cwrong\u201d", "x" * 9000, "  ":
+        await enter_token(page, unsendable)
+        assert await field.input_value() == unsendable  # the form was not submitted
+        await field.clear()
     await enter_token(page, "wrong")
     await expect(alert).to_be_visible()
     await expect(field).to_have_attribute("aria-invalid", "true")
@@ -116,6 +118,7 @@ async def test_read_token_shows_all_members_and_the_data(page, tmp_path):
         await page.goto(page_of(agent))
         await enter_token(page, "only looking")
         await shows_all_members(page)
+        await expect(page.get_by_role("heading", level=1)).to_be_focused()
         await open_data(page)
         await expect(page.locator(".keys .key")).to_have_text("colour")
 
@@ -131,6 +134,7 @@ async def test_only_the_data_panel_asks_for_the_token_by_default(page, tmp_path)
         await enter_wrong_tokens(page)
         await enter_token(page, "open sesame")
         await expect(page.locator(".keys .key")).to_have_text("colour")
+        await expect(page.locator("#prefix")).to_be_focused()
 
         replace_tokens(tmp_path, "rotated")
 

@@ -14,6 +14,7 @@ from tests.support.agents.shared_agents import repaired
 
 pytestmark = MARKS
 
+EVENTS = "**/ui/events*"
 LISTINGS = "**/v1/data?*"
 LONG = "x" * 10_000
 """A value that the panel downloads only when its row is opened."""
@@ -94,7 +95,12 @@ async def test_pages_show_every_key_once_in_both_directions(panel):
     ordered = sorted(names, key=str.encode)
     first, second, third = await panel.pages()
     assert [first, second, third] == [ordered[:50], ordered[50:100], ordered[100:]]
+    await expect(panel.button("Next")).to_be_focused()
+    await panel.page.keyboard.press("Enter")
+    assert await panel.listed() == third
     assert await panel.turn("Previous") == second
+    assert await panel.turn("Previous") == first
+    await expect(panel.button("Previous")).to_be_focused()
     assert await panel.search("1") == [name for name in ordered if name.startswith("1")]
     await expect(panel.button("Previous")).to_be_disabled()
 
@@ -117,6 +123,29 @@ async def test_unusual_names_look_different_and_lead_to_their_values(panel):
     for name in reversed(shown):
         assert (await panel.search(shown[name]))[0] == shown[name]
         assert json.loads(await panel.open()) == [name, LONG]
+
+
+async def test_invisible_characters_are_escaped_unless_they_belong_to_an_emoji_or_a_word(panel):
+    heart, coder, persian = "\u2764\ufe0f", "\U0001f469\u200d\U0001f4bb", "\u0645\u06cc\u200c\u0631\u0648\u0645"
+    plain = [heart, coder, persian, "1\ufe0f\u20e3", "\u0915\u094d\u200d\u0937", "\u845b\U000e0100"]
+    shown = {name: name for name in plain} | {
+        f"{heart}\ufe0f": rf'"{heart}\ufe0f"',
+        f"{coder}\u200d": rf'"{coder}\u200d"',
+        f"{persian}\u200c": rf'"{persian}\u200c"',
+        f"\u200c{persian}": rf'"\u200c{persian}"',
+        "ad\u200cmin": r'"ad\u200cmin"',
+        "a\ufe0f": r'"a\ufe0f"',
+        "1\ufe0f": r'"1\ufe0f"',
+    }
+    await panel.show(dict.fromkeys(shown, 0))
+    assert await panel.listed() == [shown[name] for name in sorted(shown)]
+
+
+async def test_name_in_quotes_is_found_as_it_is_and_as_it_is_shown(panel):
+    await panel.show({'"a"': 1, "a": 2})
+    shown = r'"\"a\""'
+    assert await panel.search('"a"') == [shown]
+    assert await panel.search(shown) == [shown]
 
 
 async def test_data_is_text_and_never_markup(panel):
@@ -142,7 +171,33 @@ async def test_long_names_and_the_start_of_values_are_visible(panel, width):
     assert await panel.page.evaluate("document.documentElement.scrollWidth") <= width
 
 
+async def test_search_on_a_phone_has_large_controls_that_stay_in_place(panel):
+    await panel.page.set_viewport_size({"width": 360, "height": 740})
+    await panel.show({f"key/{number}": 0 for number in range(50)})
+    await panel.listed()
+    field = panel.page.locator("#prefix")
+    await field.evaluate("field => field.scrollIntoView()")
+    place = await field.bounding_box()
+    assert await panel.search("nothing") == []
+    assert await field.bounding_box() == place
+    controls = panel.page.locator("button, #prefix, .range label, summary")
+    assert min(await controls.evaluate_all("controls => controls.map((control) => control.offsetHeight)")) >= 44
+
+
 # --------------------------------------------------------------------------------------------------------- large values
+
+
+async def test_large_value_is_laid_out_only_where_it_is_seen_and_is_copied_whole(panel):
+    coder = "\U0001f469\u200d\U0001f4bb"
+    value = f'"{coder * 8000}"'
+    await panel.show({})
+    await panel.agent.request("PUT", "/v1/data/emoji", value.encode())
+    await panel.open()
+    pieces = panel.value.locator("span")
+    assert {piece.replace(coder, "") for piece in await pieces.all_text_contents()} == {'"', ""}
+    assert await pieces.last.inner_text() == ""  # the browser has not rendered it
+    await panel.value.select_text()
+    assert await panel.page.evaluate("getSelection().toString()") == value
 
 
 async def test_large_value_and_its_neighbours_are_shown_over_a_slow_link(panel):
@@ -240,7 +295,25 @@ async def test_panel_recovers_when_the_agent_is_back(panel):
     await expect(panel.notice).to_have_count(0)
 
 
-async def test_document_without_keys_is_not_shown_as_empty(panel):
-    await panel.show([1, 2])
+async def test_other_data_with_the_same_revision_is_shown_after_a_visible_disconnection(panel):
+    async def replace_value(route):
+        await route.fulfill(body=(await (await route.fetch()).text()).replace("old", "new"))
+
+    await panel.show({f"key/{number:02}": LONG + "old" if number == 49 else 0 for number in range(50)})
+    await panel.listed()
+    await panel.open(49)
+    await panel.page.route(EVENTS, lambda route: route.abort())
+    await expect(panel.page.get_by_role("alert")).to_be_in_viewport()
+    await panel.page.route(LISTINGS, replace_value)
+    await panel.page.unroute(EVENTS)
+    await expect(panel.value).to_contain_text("new")
+
+
+async def test_document_without_keys_is_shown_neither_as_empty_nor_with_its_former_keys(panel):
+    await panel.show({"a": 1})
+    await panel.listed()
+    await panel.client.replace([1, 2])
+    await panel.button("Refresh").click()
     await expect(panel.notice).to_contain_text("raftq data get")
+    await expect(panel.names).to_have_count(0)
     await expect(panel.status).to_be_empty()

@@ -62,6 +62,15 @@ async def test_former_leader_that_keeps_the_label_is_named(cluster, page):
     await expect(page.locator(".card .warning", has_text="label")).to_have_count(0)
 
 
+@pytest.mark.parametrize(("outage_s", "alerts"), [(0.1, 0), (1.0, 1)])
+async def test_moment_without_a_label_in_a_handover_is_no_alert(cluster, page, outage_s, alerts):
+    problem = {"code": "no-leader-endpoint", "message": "no endpoint"}
+    outage = {"duration_s": outage_s, "at_least": False}
+    await pretend_cluster(page, cluster.agents[0], leader_endpoints=[], outage=outage, routing_problems=[problem])
+    await is_live(page)
+    assert [await page.locator(part).count() for part in (".routing", "h1.bad", ".card.failing")] == [alerts] * 3
+
+
 async def test_unready_leader_is_not_green(agents, cluster, page):
     _, kube = agents
     leader, follower = await leader_and_follower(cluster)
@@ -249,16 +258,16 @@ async def test_singleton_that_has_exited_runs_nowhere(cluster, page):
     await expect(page.locator("[aria-labelledby=programs] tbody td").nth(1)).to_have_text("not running")
 
 
-@pytest.mark.long
-async def test_programs_stay_on_the_page_while_there_is_no_leader(cluster, page, snapshot):
+async def test_state_of_a_singleton_is_unknown_while_there_is_no_leader(cluster, page, snapshot):
     await show_workloads(page, elections=[program("jobs", "jobs-1-a")])
     await page.goto(page_of(cluster.agents[0]))
     row = page.get_by_role("row").filter(has_text="jobs-1-a")
-    await expect(row).to_be_visible()
+    await expect(row.locator(".dot.good")).to_be_visible()
     await show_workloads(page, problem="the cluster has no leader")
     notice = page.locator(".notice", has_text="the cluster has no leader")
     snapshot(await notice.inner_text())
-    await expect(row).to_be_visible()
+    await expect(row).to_contain_text("unknown")
+    await expect(row.locator(".good")).to_have_count(0)
 
 
 async def test_leader_from_before_all_agents_restarted_has_led_for_longer_than_they_know(cluster, page, snapshot):
@@ -379,6 +388,17 @@ async def test_page_fits_a_phone(cluster, page):
     await pretend_cluster(page, cluster.agents[0], leader=long)
     await expect(page.get_by_role("heading", level=1)).to_contain_text(long)
     assert await page.evaluate("document.documentElement.scrollWidth") <= 390
+
+
+async def test_newest_labels_of_the_band_do_not_overlap_on_a_phone(cluster, page):
+    first, second = (agent.name for agent in cluster.agents[:2])
+    failovers = [change(960, second, first, 2), change(984, first, second, 3), change(1000, second, first, 4)]
+    await page.set_viewport_size({"width": 360, "height": 740})
+    await pretend_cluster(page, cluster.agents[0], at=1000, failovers=failovers)
+    labels = page.locator("svg text.change")
+    await expect(labels.nth(1)).to_be_visible()
+    newest, older = [await labels.nth(position).bounding_box() for position in (0, 1)]
+    assert older["x"] + older["width"] < newest["x"]
 
 
 async def test_each_reason_of_the_history_can_be_read_on_a_phone(cluster, page):

@@ -69,7 +69,7 @@ function Page() {
       <${Notices} view=${view} connection=${connection} silence=${silence} release=${release.current} />
       ${connection.refusal &&
       html`<section class="panel sign-in">
-        <${TokenForm} refusal=${connection.refusal} action="Show the cluster" onToken=${() => wake()}>
+        <${TokenForm} refusal=${connection.refusal} action="Show the cluster" onToken=${() => wake()} nextFocus="h1">
           <h1>This cluster requires a token</h1>
         <//>
       </section>`}
@@ -102,14 +102,14 @@ function Page() {
           })}
         </div>
         <${Changes} view=${view} leaderships=${recording.leaderships} />
-        <${DataPanel} isLive=${isLive} revision=${view.revision} />
+        <${DataPanel} isLive=${isLive} cluster=${view.cluster} revision=${view.revision} />
       </div>`}
     </main>
     <span id="probe" hidden></span>
   `;
 }
 
-// ------------------------------------------------------------------------------------------------------------ summary
+// ---- summary
 
 /** Say whether traffic reaches a working leader, in the words of `raftq status`. */
 function Traffic({ view, isLive }) {
@@ -119,7 +119,7 @@ function Traffic({ view, isLive }) {
   // Screen readers would otherwise announce the time every second.
   const time = outage && ` for ${outage.at_least ? "at least " : ""}${duration(outage.duration_s)}`;
   return html`<section class="traffic" aria-label="Traffic">
-    <h1 class=${tone === "bad" ? tone : ""} aria-live="polite">
+    <h1 class=${tone === "bad" ? tone : ""} aria-live="polite" tabindex="-1">
       <i class=${`dot ${tone}`}></i>${!isLive && "Last known: "}${headline}
       <span aria-live="off">${time}</span>${cause && `: ${cause}`}
     </h1>
@@ -160,19 +160,21 @@ function Summary({ view, leaderships }) {
       ${hasChanged && !isSeenLate(change) &&
       html`<p>${ago(view.at - change.at)}</p><p class="cause">${reason}</p>`}
     </div>
-    ${view.label && html`<${LabelTruth} view=${view} />`}
+    ${view.label && fact("Leader label", ...judgeLabels(view))}
     ${view.document_usage && html`<${DocumentSize} size=${view.document} usage=${view.document_usage} />`}
   </section>`;
 }
 
+const fact = (title, tone, text, ...hints) => html`<div class="fact">
+  <h2>${title}</h2>
+  <strong class=${tone}>${text}</strong>
+  ${hints.map((hint) => html`<p>${hint}</p>`)}
+</div>`;
+
 /** Show how full the document is. The agent decides when to warn, by the rule of `raftq status`. */
 function DocumentSize({ size, usage }) {
-  return html`<div class="fact">
-    <h2>Replicated data</h2>
-    <strong class=${usage.is_nearly_full ? "warn" : ""}>${usage.percent}% full</strong>
-    <p>${bytes(size.size_bytes)} of ${bytes(size.limit_bytes)}</p>
-    <p>${count(size.key_count, "key")}</p>
-  </div>`;
+  const hints = [`${bytes(size.size_bytes)} of ${bytes(size.limit_bytes)}`, count(size.key_count, "key")];
+  return fact("Replicated data", usage.is_nearly_full ? "warn" : "", `${usage.percent}% full`, ...hints);
 }
 
 function Tolerance({ view }) {
@@ -180,11 +182,7 @@ function Tolerance({ view }) {
   const stalled = members.filter((member) => member.disk_stalled_s).map((member) => member.name);
   const disks = `stalled ${stalled.length > 1 ? "disks" : "disk"} on ${stalled.join(", ")}`;
   const [tone, text, hint] = judgeTolerance(view);
-  return html`<div class="fact">
-    <h2>Failure tolerance</h2>
-    <strong class=${tone}>${text}</strong>
-    <p>${stalled.length > 0 ? disks : hint}</p>
-  </div>`;
+  return fact("Failure tolerance", tone, text, stalled.length > 0 ? disks : hint);
 }
 
 function judgeTolerance({ tolerates, voters, leader, asked }) {
@@ -194,16 +192,7 @@ function judgeTolerance({ tolerates, voters, leader, asked }) {
   return ["", count(tolerates, "failure"), "without losing the quorum"];
 }
 
-/** Show which pods have the leader label, and whether that matches the Raft leader. */
-function LabelTruth({ view }) {
-  const [tone, text, hint] = judgeLabels(view);
-  return html`<div class="fact">
-    <h2>Leader label</h2>
-    <strong class=${tone}>${text}</strong>
-    <p>${hint}</p>
-  </div>`;
-}
-
+/** Say which pods have the leader label, and whether that matches the Raft leader. */
 function judgeLabels(view) {
   const { label, leader } = view;
   const problem = view.routing_problems.find(({ code }) => code !== "direct-route-broken");
@@ -220,7 +209,7 @@ function judgeLabels(view) {
   return [label.pending ? "warn" : "bad", labelled, hint];
 }
 
-// ------------------------------------------------------------------------------------------------------------ members
+// ---- members
 
 function Member({ member, view }) {
   const { name, term, lag, rtt_ms, node, http_address: address, label } = member;
@@ -278,7 +267,7 @@ function warnings(member, view) {
   ].filter(Boolean);
 }
 
-// --------------------------------------------------------------------------------------------------- history and data
+// ---- history and data
 
 function Changes({ view, leaderships }) {
   const [all, setAll] = useState(false);
@@ -322,15 +311,15 @@ function describeTenure({ change, from, until, isOpenEnded }, view) {
 }
 
 /** Collapsible panel that shows the replicated document. It sends no requests until the user opens it. */
-function DataPanel({ isLive, revision }) {
+function DataPanel(props) {
   const [isOpen, setOpen] = useState(false);
   return html`<details class="panel" onToggle=${(event) => setOpen(event.currentTarget.open)}>
     <summary><h2>Replicated data</h2></summary>
-    ${isOpen && html`<${Data} isLive=${isLive} revision=${revision} />`}
+    ${isOpen && html`<${Data} ...${props} />`}
   </details>`;
 }
 
-// ----------------------------------------------------------------------------------------------------------- controls
+// ---- controls
 
 function Notices({ view, connection, silence, release }) {
   const { state, detail } = connection;

@@ -18,11 +18,12 @@ export function usualRange(view) {
 export const changesWithin = ({ leaderships, at }, range) =>
   leaderships.map(({ change }) => change).filter((change) => change.at > at - range && isTimed(change));
 
-// -------------------------------------------------------------------------------------------------------------- bands
+// ---- bands
 
 const ROW = 36;
 const BAR = 18;
 const TOP = 22;
+const LABEL = 64;
 const STEPS_S = [10, 15, 30, 60, 120, 300, 600, 1800, 3600];
 
 /**
@@ -38,6 +39,7 @@ export function Bands({ view, recording, range }) {
   const names = [...new Set([...members, ...leads.map(({ change }) => change.to)])];
   const height = TOP + names.length * ROW + 24;
   const x = (time) => Math.max(0, Math.min(width, ((time - start) / range) * width));
+  const labelX = (time) => Math.max(LABEL / 2, Math.min(x(time), width - LABEL / 2));
   const middle = (name) => TOP + names.indexOf(name) * ROW + ROW / 2;
   const changes = changesWithin(recording, range);
   const unreached = withoutTraffic(recording, range);
@@ -96,10 +98,10 @@ export function Bands({ view, recording, range }) {
             (change) => html`<line key=${change.term} class=${isInOutage(change.at) ? "passes in-vain" : "passes"}
               x1=${x(change.at)} x2=${x(change.at)} y1=${middle(change.from)} y2=${middle(change.to)} />`,
           )}
-        ${spaced(changes, x, 58).map(
+        ${spaced(changes, labelX).map(
           (change) => html`<g key=${change.term}>
             <line class="change" x1=${x(change.at)} x2=${x(change.at)} y1=${TOP - 6} y2=${TOP} />
-            <text class="change" x=${Math.min(x(change.at), width - 22)} y=${TOP - 10}>
+            <text class="change" x=${labelX(change.at)} y=${TOP - 10}>
               ${duration(change.duration_ms / 1000)}
             </text>
           </g>`,
@@ -146,15 +148,15 @@ function ticks(start, range, width) {
   return times.filter((time) => time > start + margin && time < start + range - margin);
 }
 
-/** Select the leader changes to label, newest first, so that the labels are more than `distance` pixels apart. */
-function spaced(changes, x, distance) {
+/** Select the leader changes to label, newest first, so that the labels do not overlap. */
+function spaced(changes, x) {
   const shown = [];
   for (const change of changes.toReversed())
-    if (!shown.length || x(shown.at(-1).at) - x(change.at) > distance) shown.push(change);
+    if (!shown.length || x(shown.at(-1).at) - x(change.at) > LABEL) shown.push(change);
   return shown;
 }
 
-// -------------------------------------------------------------------------------------------------------------- lines
+// ---- lines
 
 /**
  * Draw one line chart. `lines` maps each member to its values at `times`. The legend shows the latest values, or the

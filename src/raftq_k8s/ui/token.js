@@ -1,18 +1,21 @@
 /** The form that asks for a token, in the data panel or for the whole page. */
 
-import { useEffect, useRef, useState } from "./preact-hooks.js";
+import { useEffect, useLayoutEffect, useRef, useState } from "./preact-hooks.js";
 import { html } from "./html.js";
 import { keepToken } from "./stream.js";
 
 /**
  * Ask for the token after the `Refused` error `refusal`, and call `onToken` when the user has entered one. The caller
- * passes a new error after each failed attempt. `children` say what the token is needed for.
+ * passes a new error after each failed attempt. `children` say what the token is needed for. When the form goes away,
+ * the element with the selector `nextFocus` inherits its focus.
  */
-export function TokenForm({ refusal, action, onToken, children }) {
+export function TokenForm({ refusal, action, onToken, nextFocus, children }) {
   const field = useRef(null);
   const [attempts, setAttempts] = useState(0);
   const [answered, setAnswered] = useState(null);
   useEffect(() => field.current.focus(), [refusal]);
+  const passFocus = () => document.activeElement === document.body && document.querySelector(nextFocus)?.focus();
+  useLayoutEffect(() => () => queueMicrotask(passFocus), []);
 
   const submit = (event) => {
     event.preventDefault();
@@ -27,9 +30,9 @@ export function TokenForm({ refusal, action, onToken, children }) {
   return html`<form class="token" onSubmit=${submit}>
     ${children}
     <label for="token">Read token or API token</label>
-    <input id="token" ref=${field} type="password" required pattern="[ -~]+" autocomplete="off"
+    <input id="token" ref=${field} type="password" required pattern=" *[!-~][ -~]{0,7999}" autocomplete="off"
       aria-invalid=${Boolean(error)} aria-describedby=${error && "token-error"}
-      title="A token can contain only printable ASCII characters" />
+      title="A token has up to 8,000 printable ASCII characters, and not only spaces" />
     ${error && html`<p id="token-error" class="bad" role="alert">${error}</p>`}
     <button>${isChecking ? "Checking…" : action}</button>
     <p class="muted">

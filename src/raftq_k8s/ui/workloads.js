@@ -21,9 +21,9 @@ export function Workloads() {
         const signal = AbortSignal.any([abort.signal, AbortSignal.timeout(TIMEOUT_MS)]);
         const next = await (await get("ui/workloads", signal)).json();
         // Only the leader can list the singletons. If it is unavailable, keep showing the previous list.
-        setFound((last) => (next.problem && last ? { ...next, elections: last.elections } : next));
+        setFound((last) => (next.problem && last ? { ...next, elections: last.elections, isOld: true } : next));
       } catch {
-        // Keep the previous data. The page already shows a notice when the agent is unreachable.
+        setFound((last) => last && { ...last, isOld: true }); // the page already has a notice for a lost agent
       }
       if (!abort.signal.aborted) timer = setTimeout(read, REFRESH_MS);
     };
@@ -35,7 +35,7 @@ export function Workloads() {
   }, []);
 
   if (!found) return null;
-  const { elections, services, problem, namespaces } = found;
+  const { elections, services, problem, namespaces, isOld } = found;
   return html`
     ${problem &&
     html`<p class="notice">
@@ -47,7 +47,7 @@ export function Workloads() {
         ([name, problem]) => html`<p class="notice" key=${name}>Leader Services in namespace ${name}: ${problem}</p>`,
       )}
     ${elections.length > 0 &&
-    html`<${Table} id="programs" title="Singletons" rows=${elections.map(program)}
+    html`<${Table} id="programs" title="Singletons" rows=${elections.map(isOld ? unknownProgram : program)}
       heads=${["singleton", "runs in", "started", "standby"]} />`}
     ${services.length > 0 &&
     html`<${Table} id="services" title="Leader Services" rows=${services.map(service)}
@@ -66,7 +66,7 @@ function Table({ id, title, heads, rows }) {
         ${shown.map(
           ({ name, place, isWell, since, spares, noSpare, problem }) => html`<tr key=${name}>
               <td class="long">${name}</td>
-              <td class="long"><i class=${`dot ${isWell ? "good" : "bad"}`}></i>${place}</td>
+              <td class="long"><i class=${`dot ${isWell === null ? "muted" : isWell ? "good" : "bad"}`}></i>${place}</td>
               <td class="wide">${age(since)}</td>
               <td class="wide long" title=${spares.join(", ")}>${nextOf(spares, noSpare)}</td>
             </tr>
@@ -107,6 +107,11 @@ function program(election) {
   const spares = countByPod(waiting.filter((pod) => pod !== holder || !namespace));
   const noSpare = waiting.length ? "only in the same pod" : "none";
   return { name: fullName(election), place, isWell: runs && !heard && !problem, since, spares, noSpare, problem };
+}
+
+function unknownProgram(election) {
+  const place = election.runs ? `unknown (last seen in ${election.holder})` : "unknown";
+  return { name: fullName(election), place, isWell: null, spares: ["unknown"] };
 }
 
 function service(found) {
