@@ -267,3 +267,4 @@ def test_notes_of_a_hardened_installation_use_tls(deployment: Deployment, tmp_pa
     notes = hardened(deployment, chart=copy_with_notes(tmp_path / "chart")).notes()
     assert "http://" not in notes
     assert all(value in notes for value in ("raftq-http-tls", "raftq-ca.crt", "admin-token", "--role=raftq-cli"))
+    assert "admin-token}' | base64 -d | head -n 1" in notes  # a rotation adds a second line

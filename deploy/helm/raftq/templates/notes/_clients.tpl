@@ -21,7 +21,7 @@ Give readers the key read-token instead{{ if $auth.secretName }}, if your Secret
 
 Administrative requests need the admin token. To print it:
   {{ $kubectl }} get secret {{ include "raftq.tokenSecret" . }} \
-    -o jsonpath='{.data.admin-token}' | base64 -d
+    -o jsonpath='{.data.admin-token}' | base64 -d | head -n 1
 {{- end }}
 {{- if $tls.publicName }}
 
@@ -36,8 +36,8 @@ and need the CA certificate (docs/security.md). To save it{{ if $tls.isGenerated
     -o jsonpath='{.data.ca\.crt}' | base64 -d > raftq-ca.crt
 {{- else if and $auth.enabled (not (include "raftq.setting" (list . "http_tls_cert" ""))) }}
 
-NOTE: TLS is off, so clients send the API token and the data in plain text. To encrypt them, set `enabled: true` under
-`tls`{{ if not (include "raftq.usesAuthSecret" .) }}, and name a certificate there{{ end }} (docs/tls.md).
+NOTE: TLS is off, so clients send the API token and the data in plain text. To encrypt them, take the steps in
+docs/tls.md#turn-tls-off-or-on{{ if not (include "raftq.usesAuthSecret" .) }}, and name a certificate under `tls`{{ end }}.
 {{- if hasKey (include "raftq.givenSettings" . | fromJson) "http_tls_cert" }} Also remove --http-tls-cert= from extraArgs.{{ end }}
 {{- end }}
 {{- if and $tls.enabled $tls.acceptsPlainTokens }}
