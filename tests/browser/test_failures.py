@@ -3,10 +3,13 @@
 import asyncio
 import re
 import signal
+import time
 
+import msgspec
 import pytest
 
 from raftq_k8s.status.change_reasons import CHANGE_REASONS
+from raftq_k8s.status.verdict.facts import ClusterView
 from tests.browser.page_parts import MARKS, card, change, expect, is_away, is_live, leader_and_follower, pretend_cluster
 from tests.support.agents.browser_cluster import page_of
 
@@ -91,6 +94,49 @@ async def test_frozen_leader_is_unreachable_and_its_own_page_recovers(cluster, w
         await expect(own.locator(".notice")).to_have_count(0)
 
 
+async def test_freeze_of_both_followers_is_an_outage_although_one_of_them_wins(cluster, page):
+    leader = await cluster.leader()
+    followers = [agent for agent in cluster.agents if agent is not leader]
+    await page.goto(page_of(leader))
+    await expect(number(page, followers[0], "round trip")).to_contain_text("ms")
+
+    async def has_been_leaderless():
+        status = await leader.status()
+        return status is not None and status.leaderless_ms >= 2_000
+
+    async def follower_has_won():
+        statuses = [await agent.status() for agent in followers]
+        return any(status and status.established for status in statuses)
+
+    try:
+        for agent in followers:
+            agent.process.send_signal(signal.SIGSTOP)
+        await cluster.until(has_been_leaderless, "the leader to step down", every_s=0.2)
+        stepped_down_at = time.time() - (await leader.status()).leaderless_ms / 1000
+        leader.process.send_signal(signal.SIGSTOP)  # so that it cannot win again
+        for agent in followers:
+            agent.process.send_signal(signal.SIGCONT)
+        await cluster.until(follower_has_won, "a follower to win", every_s=0.2)
+    finally:
+        for agent in cluster.agents:
+            agent.process.send_signal(signal.SIGCONT)
+
+    await expect(page.locator(".summary .cause")).to_have_text(CHANGE_REASONS["quorum-lost"].text)
+    last = msgspec.json.decode((await followers[0].get("/v1/cluster")).body, type=ClusterView).last_election
+    assert (last.from_, last.reason) == (leader.name, "quorum-lost")
+    assert last.at - last.duration_ms / 1000 == pytest.approx(stepped_down_at, abs=1)
+    shown_s = float((await fact(page, "Last election").inner_text()).removesuffix(" s"))
+    assert shown_s == pytest.approx(last.duration_ms / 1000, abs=0.5)
+    await page.get_by_text("1 min", exact=True).click()
+    gap_s = await page.locator(".band-plot svg").evaluate(
+        """(svg) => {
+          const [before, after] = [...svg.querySelectorAll("rect.leads")].slice(-2).map((bar) => bar.getBBox());
+          return ((after.x - before.x - before.width) / svg.width.baseVal.value) * 60;
+        }"""
+    )
+    assert gap_s == pytest.approx(shown_s, abs=1)
+
+
 async def test_total_outage_is_not_counted_as_leadership(cluster, page):
     leader, follower = await leader_and_follower(cluster)
     await page.goto(page_of(follower))
@@ -133,9 +179,9 @@ async def test_page_that_is_opened_after_a_total_outage_does_not_know_when_the_l
     await expect(page.locator(".history td.reason").last).to_contain_text("cause unknown")
 
 
-@pytest.mark.parametrize(("old", "reason"), [(None, "unknown"), ("raftq-0", "deposed")])
-async def test_election_that_no_agent_has_seen_has_no_exact_time(cluster, page, old, reason):
-    failovers = [change(950, "raftq-1", "raftq-0", 2), change(990, old, "raftq-2", 3, reason)]
+@pytest.mark.parametrize("old", [None, "raftq-0"])
+async def test_election_that_no_agent_has_seen_has_no_exact_time(cluster, page, old):
+    failovers = [change(950, "raftq-1", "raftq-0", 2), change(990, old, "raftq-2", 3, "unknown")]
     await pretend_cluster(page, cluster.agents[0], at=1000, failovers=failovers)
     await expect(page.locator(".history td").first).to_contain_text("before")
     await expect(page.locator(".history tbody td:nth-child(4)")).to_have_text(["at least 10 s", "unknown"])
@@ -163,11 +209,20 @@ async def test_leadership_ends_only_where_somebody_has_seen_it_end(empty_page, l
     assert [(each["until"], each["isOpenEnded"]) for each in found["leaderships"]] == [(until, until == 110)]
 
 
-@pytest.mark.parametrize("worse", [change(107, None, "a", 2, "unknown"), change(107, "b", "a", 2, "quorum-lost")])
-async def test_page_keeps_the_best_report_of_an_election(empty_page, worse):
-    best = change(100, "b", "a", 2, "silent")
-    views = [{"at": 110, "leader": "a", "term": 2, "failovers": [each]} for each in (worse, best, worse)]
-    assert [each["change"] for each in (await record(empty_page, *views))["leaderships"]] == [best]
+@pytest.mark.parametrize(
+    ("later", "is_taken"),
+    [
+        (change(101, "b", "a", 2, "quorum-lost") | {"duration_ms": 26_000}, True),
+        (change(107, None, "a", 2, "first"), False),
+        (change(107, "b", "a", 2, "unknown"), False),
+    ],
+    ids=["another report", "after a restart", "unknown"],
+)
+async def test_page_takes_the_agents_history_unless_they_have_forgotten_the_election(empty_page, later, is_taken):
+    first = change(100, "b", "a", 2, "silent")
+    views = [{"at": 110, "leader": "a", "term": 2, "failovers": [each]} for each in (first, later)]
+    (found,) = (await record(empty_page, *views))["leaderships"]
+    assert found["change"] == (later if is_taken else first)
 
 
 async def test_nothing_is_drawn_for_the_time_in_which_the_page_had_no_agent(empty_page):

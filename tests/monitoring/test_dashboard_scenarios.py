@@ -425,11 +425,32 @@ def test_alert_is_listed_with_its_state(shows, state, rank):
     shows(cluster(*THREE) | RULES | alert(state), target(panel("Alerts")), {labels: rank})
 
 
-@pytest.mark.parametrize("reasons", [("shutdown", "transfer", "first"), ("silent", "first"), ("first",)], ids=str)
-def test_leader_change_has_the_best_reason_that_any_agent_reported(shows, reasons):
+@pytest.mark.parametrize(
+    ("winner", "other", "late", "took"),
+    [(0.5, 0.75, 0, 0.5), (None, 26, 0, 26), (26, 0.5, 0, 0.5), (None, 26, 20, None)],
+    ids=["ordinary", "the winner stood still", "the winner was cut off", "the only report is late"],
+)
+def test_last_election_has_the_duration_that_a_witness_saw(shows, winner, other, late, took):
+    at, duration = "raftq_last_failover_timestamp_seconds", "raftq_failover_duration_seconds"
+    series = agent(0, "leader", raftq_leader_change_timestamp_seconds=100, **({duration: winner} if winner else {}))
+    series |= agent(1, "follower", **{at: 100 + late, duration: other})
+    shows(series, target(panel("Last election took")), {"": took} if took else {})
+
+
+@pytest.mark.parametrize(
+    ("reasons", "best"),
+    [
+        (("transfer", "shutdown", "first"), 1),
+        (("silent", "quorum-lost"), 0),
+        (("unknown", "first", "quorum-lost"), 2),
+        (("first",), 0),
+    ],
+    ids=str,
+)
+def test_leader_change_has_the_best_reason_that_any_agent_reported(shows, reasons, best):
     rows = [f'term="7",leader="raftq-0",reason="{reason}"' for reason in reasons]
     series = {f"raftq_leader_change_timestamp_seconds{{{row}}}": values(100 + n, last=20) for n, row in enumerate(rows)}
-    shows(series, target(panel("Latest leader changes")), {rows[0]: 500})
+    shows(series, target(panel("Latest leader changes")), {rows[best]: 500 - best})
 
 
 def test_fleet_has_one_row_for_a_release_with_two_versions(shows):

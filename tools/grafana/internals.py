@@ -3,7 +3,7 @@
 from grafana_foundation_sdk.builders.timeseries import Panel as TimeSeries
 
 from tools.grafana.panels import GOOD, WARNING, Panels, Section, events, graph, increments, percentiles, timeline
-from tools.grafana.queries import ON_LEADER
+from tools.grafana.queries import LAST_ELECTION
 
 _NEW_TERMS = (
     "count(group by (term) (last_over_time(raftq_leader_change_timestamp_seconds[$__interval]))"
@@ -118,10 +118,7 @@ def internals() -> list[Section]:
             graph(
                 "Time without a Raft leader",
                 "The duration of the last election, and how long each member has currently been without a leader.",
-                {
-                    "last election": f"max(raftq_failover_duration_seconds {ON_LEADER})",
-                    "current, {{pod}}": "max by (pod) (raftq_leaderless_seconds)",
-                },
+                {"last election": LAST_ELECTION, "current, {{pod}}": "max by (pod) (raftq_leaderless_seconds)"},
                 "s",
             ),
             graph("Term", "The Raft term of each member.", {"{{pod}}": "max by (pod) (raftq_term)"}).decimals(0),

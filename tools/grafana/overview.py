@@ -31,9 +31,9 @@ from tools.grafana.queries import (
     ENDPOINTS,
     KNOWN_LEADERS,
     LABELS,
+    LAST_ELECTION,
     LEADER_TERM,
     MEMBERS_UP,
-    ON_LEADER,
     POD_ROLES,
     ROLES,
     SETTLED_BEST_AGENT,
@@ -130,9 +130,9 @@ def _leadership() -> Panels:
         number(
             "Last election took",
             "How long the cluster had no Raft leader before the current one. Clients can notice a longer "
-            "interruption, because the label and the Services' endpoints must move too. The time is unknown if the "
-            "leader's agent has not seen an earlier leader since it started.",
-            {"duration": f"max(raftq_failover_duration_seconds {ON_LEADER})"},
+            "interruption, because the label and the Services' endpoints must move too. The time is unknown if no "
+            "agent saw the election.",
+            {"duration": LAST_ELECTION},
             "s",
         ),
     ]
@@ -207,11 +207,12 @@ def _alerts() -> Stat:
 
 
 def _latest_changes() -> Table:
-    # Only the previous leader knows the cause of a handover, and an agent that has just started knows no reason.
+    # Only the previous leader knows the cause of a handover, and an agent that has just started or stood still
+    # knows no reason. Among the others, the earliest report is the winner's.
     reports = (
-        "topk by (term) (1, min by (term, leader, reason)"
+        "bottomk by (term) (1, min by (term, leader, reason)"
         f" (last_over_time(raftq_leader_change_timestamp_seconds{{{reason}}}[$__range])))"
-        for reason in (f'reason=~"{"|".join(TransferCause)}"', 'reason!="first"', 'reason="first"')
+        for reason in (f'reason=~"{"|".join(TransferCause)}"', 'reason!~"first|unknown"', 'reason=~"first|unknown"')
     )
     columns = [
         Column("Age", 80, query=f"time() - ({first_of(*reports, on='term')})", unit="s"),

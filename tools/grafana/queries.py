@@ -4,6 +4,7 @@ Each agent reports only what it has observed, and any agent may be down. Most qu
 the best to the worst. None of them derives a healthy value from a missing series.
 """
 
+from raftq_k8s.status.history import CUT_OFF_MS
 from raftq_k8s.status.node import DISK_STALLED_S
 from raftq_k8s.status.verdict.facts import MOVING_S
 from tools.grafana.panels import BAD, GOOD, NEUTRAL, WARNING, States
@@ -70,6 +71,16 @@ BEST_AGENT = f"topk(1, {AGENT_RANK})"
 _CHANGED_AT = "raftq_last_failover_timestamp_seconds"
 UNLESS_MOVING = joined(f"unless abs(timestamp({_CHANGED_AT}) - {_CHANGED_AT}) < {MOVING_S:g}")
 """Omits the scrapes from the first seconds after a leader change (see `MOVING_S`)."""
+_TOOK = "raftq_failover_duration_seconds"
+_ELECTED_AT = f"scalar(max(raftq_leader_change_timestamp_seconds {ON_LEADER}))"
+_WITNESSES = f"abs({_CHANGED_AT} - {_ELECTED_AT}) < {CUT_OFF_MS / 1000:g} unless {joined('raftq_is_leader == 1')}"
+_OTHERS_SAW = f"max({joined(_TOOK)} and ({_WITNESSES}))"
+LAST_ELECTION = first_of(
+    f"max(({_TOOK} {ON_LEADER}) unless {joined(_TOOK)} > scalar({_OTHERS_SAW}) + {CUT_OFF_MS / 1000:g})", _OTHERS_SAW
+)
+"""The duration of the last election according to its winner. If the winner did not see the outage begin, the members
+that learned of the election in time are believed, as in `status/history.py`.
+"""
 SETTLED_BEST_AGENT = f"{BEST_AGENT} {UNLESS_MOVING}"
 ENDPOINTS = "({})".format(
     first_of(

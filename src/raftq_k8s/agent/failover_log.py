@@ -19,8 +19,9 @@ import msgspec
 from raftq_k8s.agent.small_file import SmallFile
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.status import Failover, merge_failovers
+from raftq_k8s.node.status import Failover
 from raftq_k8s.raft.types import ClusterId
+from raftq_k8s.status.history import MAX_FAILOVERS
 
 FILE = "failovers.json"
 WRITE_DELAY_S = 5.0
@@ -47,7 +48,9 @@ class FailoverLog:
         record = self._node.bootstrap_record
         if self._earlier is None or record is None or self._earlier.cluster != record.cluster:
             return seen
-        return merge_failovers({self._node.status().member: (*self._earlier.failovers, *seen)})
+        # After a restart, the node records the current leader again. The saved report of that term knows more.
+        by_term = {each.term: each for each in (*seen, *self._earlier.failovers)}
+        return tuple(by_term[term] for term in sorted(by_term)[-MAX_FAILOVERS:])
 
     async def run(self) -> None:
         """Load the failover history, and save it after each leader change until the Raft node stops."""

@@ -29,7 +29,7 @@ A member may announce a new leader just before it records the change. If all att
 together with the next one.
 """
 _ATTEMPTS_FOR_CAUSE = 3
-"""Number of attempts after which `raftq history --watch` prints a leadership transfer without its cause."""
+"""Number of attempts after which `raftq history --watch` prints a leader change without its cause."""
 _RETRY_S = 0.1
 """Step, in seconds, of the linear back-off between attempts to fetch the leader history."""
 _GAP = 2
@@ -92,12 +92,12 @@ async def watch_failovers(client: Client, as_json: bool) -> None:
 async def _print_later(client: Client, last_term: int, as_json: bool, *, needs_cause: bool) -> int:
     """Print the leader changes after the Raft term `last_term`. Return the highest term printed so far.
 
-    If `needs_cause` is true, the newest change is held back if it is a transfer without a recorded cause. Raises
+    If `needs_cause` is true, the newest change is held back if the previous leader has yet to explain it. Raises
     `ClientError`.
     """
     failovers = (await fetch_cluster(client)).failovers
     new = [failover for failover in failovers if failover.term > last_term]
-    if needs_cause and new and new[-1].reason == "transfer" and new[-1].cause is None:
+    if needs_cause and new and new[-1].reason in ("transfer", "unknown") and new[-1].cause is None:
         new.pop()
     if as_json:
         for failover in new:
@@ -108,8 +108,8 @@ async def _print_later(client: Client, last_term: int, as_json: bool, *, needs_c
 
 
 def format_duration(failover: Failover) -> str:
-    """Format how long the election took, or return `-` if the previous leader is unknown."""
-    if failover.from_ is None:
+    """Format how long the election took, or return `-` if no member saw it."""
+    if not failover.is_timed:
         return "-"
     if failover.duration_ms < 10:
         return format_milliseconds(failover.duration_ms)

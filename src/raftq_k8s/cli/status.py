@@ -141,9 +141,10 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
     failover = view.last_election
     if failover is not None:
         ago = format_seconds(max(0.0, view.at - failover.at))
+        took = format_duration(failover) if failover.is_timed else "an unknown time"
         yield Text()
         yield _Facts(
-            Text(f"last election took {format_duration(failover)}, {ago} ago"),
+            Text(f"last election took {took}, {ago} ago"),
             Text(f"{failover.from_} → {failover.to}"),
             Text(describe_change(failover)),
         )

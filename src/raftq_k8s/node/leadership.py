@@ -3,6 +3,9 @@
 Every node keeps its own history, so two nodes may describe the same failover differently. For example, one may have
 lost its connection to the leader, while the other only stopped receiving messages. The duration of a failover is
 measured from the last contact with the old leader to the first contact with the new one.
+
+A process that has stood still finds old messages in its sockets, and takes them for contact with a leader that may be
+long gone. If the contact ends there, the node records the reason `unknown`. `status/history.py` merges the histories.
 """
 
 from collections import deque
@@ -13,11 +16,13 @@ import msgspec
 
 from raftq_k8s.node.actions import Token, TransferOutcome
 from raftq_k8s.node.histograms import Histogram
-from raftq_k8s.node.status import MAX_FAILOVERS, NO_LEADERSHIP, Failover, TransferCause
+from raftq_k8s.node.status import NO_LEADERSHIP, Failover, TransferCause
+from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.consensus import Consensus, InvalidTransferTarget, NotLeader
 from raftq_k8s.raft.messages import AppendEntries, Message, TimeoutNow, VoteRequest
 from raftq_k8s.raft.output import LeadershipState
-from raftq_k8s.raft.types import FOREVER, NO_INDEX, NO_TERM, NO_TRANSFER, Index, Instant, MemberId, Term
+from raftq_k8s.raft.types import FOREVER, NEVER, NO_INDEX, NO_TERM, NO_TRANSFER, Index, Instant, MemberId, Term
+from raftq_k8s.status.history import MAX_FAILOVERS
 
 
 class _PendingTransfer(msgspec.Struct, frozen=True, gc=False):
@@ -83,9 +88,9 @@ class LeadershipTransfers:
 
 
 class FailoverHistory:
-    def __init__(self, member: MemberId, now: Instant, durations: Histogram) -> None:
-        """The duration of each failover is added to the histogram `durations`. Finding the first leader after startup
-        is not added.
+    def __init__(self, member: MemberId, now: Instant, durations: Histogram, config: RaftConfig) -> None:
+        """The duration of each failover is added to the histogram `durations`. A failover that this node did not see
+        is not added, and neither is finding the first leader after startup.
         """
         self.leadership = NO_LEADERSHIP
         self.leaderless_since: Instant | None = now
@@ -101,7 +106,11 @@ class FailoverHistory:
         self._leader_commit: tuple[Term, Index] = (NO_TERM, NO_INDEX)
         self._last_leader: LeadershipState | None = None
         self._leader_seen_at: Instant = now
-        """Time of the last contact with the most recent leader."""
+        """Time of the last contact with the most recent leader. A leader is in contact with itself while it runs."""
+        self._gap_began_at: Instant = NEVER
+        self._gap_ended_at: Instant = NEVER
+        """End of the last gap in that contact that was longer than the maximum election timeout."""
+        self._config = config
         self._reason = "first"
         self._transfer_term = NO_TERM
         """Term of the latest Raft election that was triggered by a leadership transfer."""
@@ -131,7 +140,7 @@ class FailoverHistory:
                 if self.stuck_since is None and message.commit > self._applied_index:
                     self.stuck_since = now
                 if (self.leadership.leader, self.leadership.term) == (source, term):
-                    self._leader_seen_at, self._reason = now, "silent"
+                    self._leader_seen(now, "silent")
             case VoteRequest(term=term, transfer_id=transfer) if transfer != NO_TRANSFER:
                 self._transfer_term = term
             case TimeoutNow(term=term):
@@ -141,7 +150,20 @@ class FailoverHistory:
 
     def connection_lost(self, peer: MemberId, now: Instant) -> None:
         if self.leadership.leader == peer:
-            self._leader_seen_at, self._reason = now, "connection-lost"
+            self._leader_seen(now, "connection-lost")
+
+    def still_running(self, now: Instant) -> None:
+        """Record that this process runs. A leader must call this at least once for each heartbeat."""
+        if self.leadership.role == "leader":
+            self._leader_seen(now, "silent")
+
+    def _leader_seen(self, now: Instant, reason: str) -> None:
+        """Record contact with the most recent leader. `reason` explains the failover if this contact is the last."""
+        if now - self._leader_seen_at > self._config.maximum_election_timeout:
+            self._gap_began_at = self._leader_seen_at
+            self._gap_ended_at = now
+        self._leader_seen_at = now
+        self._reason = reason
 
     def applied(self, index: Index, term: Term) -> None:
         """Record this node's progress, and set `caught_up` if it has caught up with the leader.
@@ -165,7 +187,7 @@ class FailoverHistory:
     def leadership_changed(self, leadership: LeadershipState, now: Instant) -> None:
         before, self.leadership = self.leadership, leadership
         if before.role == "leader" and leadership.role != "leader":
-            self._leader_seen_at, self._reason = now, self._step_down_reason(before, leadership)
+            self._leader_seen(now, self._step_down_reason(before, leadership))
         if leadership.leader is None:
             if self.leaderless_since is None:
                 self.leaderless_since = now
@@ -174,7 +196,9 @@ class FailoverHistory:
         last, self._last_leader = self._last_leader, leadership
         if last is None or (last.leader, last.term) != (leadership.leader, leadership.term):
             self._record(last, leadership.leader, leadership.term, now)
-        self._leader_seen_at, self._reason = now, "silent"
+            self._leader_seen_at = now
+            self._gap_ended_at = NEVER
+        self._leader_seen(now, "silent")
 
     def _step_down_reason(self, before: LeadershipState, after: LeadershipState) -> str:
         if self.transferring:
@@ -185,12 +209,17 @@ class FailoverHistory:
         was_transferred = last is not None and self._transfer_term == term == last.term + 1
         reason = "transfer" if was_transferred else self._reason
         duration_ms = now - self._leader_seen_at
+        has_stood_still = self._leader_seen_at - self._gap_ended_at < self._config.minimum_election_timeout / 2
+        if has_stood_still and reason != "transfer":
+            reason = "unknown"
+            duration_ms = now - self._gap_began_at
         previous = last.leader if last is not None else None
         cause = self.transfer_cause if (reason, previous) == ("transfer", self._member) else None
         port = self.closed_port if cause is TransferCause.APPLICATION_UNHEALTHY else None
         self.transfer_cause = None
-        self._failovers.append(Failover(now, previous, leader, term, reason, duration_ms, cause and cause.value, port))
-        if last is not None:
+        failover = Failover(now, previous, leader, term, reason, duration_ms, cause and cause.value, port)
+        self._failovers.append(failover)
+        if failover.is_timed:
             self._durations.observe(duration_ms / 1000.0)
 
     def stop(self, now: Instant) -> None:

@@ -1,7 +1,5 @@
 """Defines a node's status structures. Also builds its log messages about leadership, members and disks."""
 
-from collections.abc import Mapping, Sequence
-from copy import replace
 from typing import Final
 
 import msgspec
@@ -9,7 +7,7 @@ import msgspec
 from raftq_k8s.raft.membership import Member, decode_membership
 from raftq_k8s.raft.messages import Entry
 from raftq_k8s.raft.output import LeadershipState
-from raftq_k8s.raft.types import NEVER, NO_TERM, Incarnation, Index, Instant, MemberId, Milliseconds, Term
+from raftq_k8s.raft.types import NEVER, NO_TERM, Incarnation, Index, Instant, MemberId, Milliseconds
 from raftq_k8s.status.node import Failover as Failover
 from raftq_k8s.status.node import NodeStatus as NodeStatus
 from raftq_k8s.status.node import RaftRole as RaftRole
@@ -78,28 +76,6 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """Whether the member has reported that its disk is full. Always false for a disconnected member, and for the member
     that returns this status.
     """
-
-
-MAX_FAILOVERS: Final = 50
-
-
-def merge_failovers(histories: Mapping[MemberId, Sequence[Failover]]) -> tuple[Failover, ...]:
-    """Merge the members' failover histories into one. Return the latest `MAX_FAILOVERS` failovers, oldest first.
-
-    Several members may describe the same failover differently, so one description is chosen for each term. Descriptions
-    that include the previous leader are preferred. Among those, the new leader's own is preferred, and then the
-    earliest. The cause of a transfer is taken from the previous leader, because no other member knows it.
-    """
-    explained = {failover.term: failover for each in histories.values() for failover in each if failover.cause}
-    best: dict[Term, tuple[tuple[bool, bool, float], Failover]] = {}
-    for member, failovers in histories.items():
-        for failover in failovers:
-            knowledge = (failover.from_ is not None, failover.to == member, -failover.at)
-            if failover.term not in best or knowledge > best[failover.term][0]:
-                best[failover.term] = knowledge, failover
-    chosen = (best[term][1] for term in sorted(best)[-MAX_FAILOVERS:])
-    pairs = ((each, explained.get(each.term, each)) for each in chosen)
-    return tuple(replace(each, cause=why.cause, closed_port=why.closed_port) for each, why in pairs)
 
 
 MAX_TIME_LEFT: Milliseconds = 3_600_000.0

@@ -207,13 +207,13 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     """Why the leader changed. `first`: this process knew no earlier leader. `transfer`: leadership was transferred.
     `connection-lost`: the connection to the previous leader broke. `silent`: this member stopped receiving messages
     from the previous leader. `quorum-lost`: this member was the leader and lost contact with a quorum. `deposed`: this
-    member was the leader and saw a higher term. `unknown` (only in `/v1/cluster`): no responding member saw the
-    election, which may have been earlier than `at`.
+    member was the leader and saw a higher term. `unknown`: this member stood still, or in `/v1/cluster`, no responding
+    member saw the change, which may have been earlier than `at`.
     """
     duration_ms: Milliseconds
     """Milliseconds from the last contact with the previous leader until the new leader was known. On the previous
     leader itself, the time counts from when it stepped down. If this process knew no previous leader, the time counts
-    from the start of the process.
+    from the start of the process. If the reason is `unknown`, the value says nothing about the election.
     """
     cause: str | None = None
     """Why leadership was transferred: `requested`, `shutdown`, `pod-not-ready`, `application-unhealthy`, `preference`,
@@ -222,3 +222,8 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     """
     closed_port: int | None = None
     """The application's port that had lost its listener, if that is why the cause is `application-unhealthy`."""
+
+    @property
+    def is_timed(self) -> bool:
+        """Whether `duration_ms` is the time without a leader."""
+        return self.from_ is not None and self.reason != "unknown"

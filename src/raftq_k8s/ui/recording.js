@@ -53,7 +53,7 @@ export class Recording {
     const byTerm = new Map(this.leaderships.map((lead) => [lead.change.term, lead]));
     for (const change of view.failovers) {
       const known = byTerm.get(change.term);
-      if (known && !isBetter(change, known.change)) continue;
+      if (known && knowledge(change) < knowledge(known.change)) continue; // restarted agents may have lost reports
       const reason = view.reasons[change.term];
       byTerm.set(change.term, { change, reason, from: change.at, until: known?.until ?? change.at });
     }
@@ -147,12 +147,13 @@ function pad(line, length) {
   while (line.length < length) line.push(null);
 }
 
-/** Return whether the election may be much older than its report. A replaced leader may have been frozen meanwhile. */
-export const isSeenLate = ({ reason, from, to }) =>
-  reason === "unknown" || (["deposed", "quorum-lost"].includes(reason) && from !== to);
+/** Return whether no member saw the election, which may then be much older than its report. */
+export const isSeenLate = ({ reason }) => reason === "unknown";
 
 /** Return whether the duration of the election is known. */
 export const isTimed = (change) => change.from !== null && !isSeenLate(change);
+
+const knowledge = (change) => !isSeenLate(change) + (change.from !== null);
 
 /** Return until when the winner of the election `change` has led, or `null` if no agent knows. */
 function findEnd(change, next, view) {
@@ -168,9 +169,3 @@ function findEnd(change, next, view) {
  */
 export const roleOf = (member, view) =>
   !view.leader && member.problem && member.role !== "away" ? "unknown" : member.role;
-
-/** Compare two reports of one election. A member that was stopped or frozen has missed details, or has seen it late. */
-function isBetter(report, other) {
-  const knowledge = (change) => !isSeenLate(change) + (change.from !== null) + Boolean(change.cause);
-  return (knowledge(report) - knowledge(other) || other.at - report.at) > 0;
-}

@@ -24,9 +24,10 @@ from raftq_k8s.controllers.handover.transfer_target import (
     choose_successor,
     resigned_members,
 )
-from raftq_k8s.node.status import MAX_FAILOVERS, Failover, TransferCause
+from raftq_k8s.node.status import Failover, TransferCause
 from raftq_k8s.raft.membership import Member, Membership
 from raftq_k8s.raft.quorum import configuration_of
+from raftq_k8s.status.history import MAX_FAILOVERS
 from raftq_k8s.status.node import DISK_BUSY_S, DISK_STALLED_S
 from raftq_k8s.storage.sqlite import PROBE_INTERVAL_S
 

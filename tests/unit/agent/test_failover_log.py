@@ -9,9 +9,10 @@ import pytest
 from raftq_k8s.agent import failover_log
 from raftq_k8s.agent.failover_log import FILE, FailoverLog, Remembered
 from raftq_k8s.agent.small_file import MAX_BYTES, decode, encode
-from raftq_k8s.node.status import MAX_FAILOVERS, Failover
+from raftq_k8s.node.status import Failover
 from raftq_k8s.raft.membership import BootstrapRecord
 from raftq_k8s.status.change_reasons import describe_change
+from raftq_k8s.status.history import MAX_FAILOVERS
 from tests.support.kube.fake_leadership import FakeNode
 from tests.support.waiting import until
 

@@ -73,6 +73,11 @@ def test_transfer_is_described_by_its_cause_in_80_columns(cause: str) -> None:
     assert row.endswith(CHANGE_REASONS[cause].text)
 
 
+def test_election_that_no_member_saw_has_no_duration() -> None:
+    _, row = lines(HistoryTable([replace(KILLED, reason="unknown")]))
+    assert row.split()[-2:] == ["-", "unknown"]
+
+
 class LateCause(LateServer):
     """Reports the transfer before the previous leader has recorded its cause."""
 

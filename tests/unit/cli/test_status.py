@@ -233,6 +233,11 @@ def test_last_failover_has_its_cause():
     assert CHANGE_REASONS[TransferCause.POD_NOT_READY].text in picture(history=history, width=200)
 
 
+def test_election_that_no_member_saw_has_no_duration():
+    history = (Failover(NOW_S - 60, "raftq-3", "raftq-1", 3, "unknown", 26_000.0),)
+    assert "took an unknown time" in picture(history=history, width=200)
+
+
 def test_election_before_a_restart_of_all_agents_is_not_shown_as_the_last():
     earlier = Failover(NOW_S - 600, "raftq-0", "raftq-2", 2, "transfer", 9.9, "pod-not-ready")
     after_restart = Failover(NOW_S - 60, None, "raftq-1", 3, "first", 900.0)

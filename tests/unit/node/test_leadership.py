@@ -1,18 +1,19 @@
 """The history of failovers, leadership transfers and membership changes."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import pytest
 
 from raftq_k8s.node.leadership import TransferOutcome
 from raftq_k8s.node.proposals import Token
-from raftq_k8s.node.status import MAX_FAILOVERS, Failover
+from raftq_k8s.node.status import Failover
 from raftq_k8s.node.transport import ProposalRejected, ProposalUnknown
 from raftq_k8s.raft.consensus import InvalidTransferTarget, NotLeader
 from raftq_k8s.raft.membership import ChangeRejected, Member, RemoveMember
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.state import commands
 from raftq_k8s.state.commands import Applied, PutKey, Recorded
+from raftq_k8s.status.history import MAX_FAILOVERS, merge_failovers
 from tests.support.raft.driver_cluster import CONFIG, DriverCluster, member
 
 NOON = 1_000_000.0
@@ -81,6 +82,52 @@ def test_deposed_leader_reports_the_reason() -> None:
     cluster[old].driver.observe_term(cluster[old].driver.leadership.term + 3, cluster.now)
     new = cluster.elect()
     assert last(cluster, old) == (old, new, "deposed")
+
+
+def freeze(cluster: DriverCluster, names: Sequence[str], milliseconds: float) -> None:
+    """Stop these nodes for a while. They then read what was sent to them, before their timers fire."""
+    frozen = {name: cluster.nodes.pop(name) for name in names}
+    cluster.hold_messages = True
+    if cluster.nodes:
+        cluster.advance(milliseconds)
+    else:
+        cluster.now += milliseconds
+    cluster.nodes |= frozen
+    cluster.hold_messages = False
+    cluster.settle()
+
+
+def test_frozen_followers_do_not_take_old_heartbeats_for_contact() -> None:
+    cluster, old = led()
+    followers = cluster.others(old)
+    freeze(cluster, followers, 26_000)
+    cluster.elect()
+    assert [last(cluster, name)[2] for name in (old, *followers)] == ["quorum-lost", "unknown", "unknown"]
+    assert [cluster[name].driver.histograms.election.count for name in (old, *followers)] == [1, 0, 0]
+    merged = merge_failovers({member(name): history(cluster, name) for name in "abc"})[-1]
+    assert (merged.reason, merged.duration_ms) == ("quorum-lost", pytest.approx(26_000, abs=1_000))
+
+
+def test_frozen_leader_does_not_blame_the_quorum() -> None:
+    cluster, old = led()
+    freeze(cluster, "abc", 26_000)
+    cluster.cut = {old}
+    cluster.elect()
+    cluster.cut.clear()
+    cluster.advance(CONFIG.maximum_election_timeout)
+    assert last(cluster, old)[2] == "unknown"
+
+
+def test_follower_knows_the_reason_again_once_it_has_been_in_contact() -> None:
+    cluster, old = led()
+    away = cluster.others(old)[0]
+    cluster.cut = {away}
+    cluster.advance(26_000)
+    cluster.cut.clear()
+    cluster.advance(CONFIG.maximum_election_timeout)
+    cluster.cut = {old}
+    new = cluster.elect()
+    assert last(cluster, away) == (old, new, "silent")
 
 
 def test_transfer_is_the_reason_on_every_node() -> None:

@@ -10,11 +10,9 @@ from raftq_k8s.node.exclusion import describe_fencing
 from raftq_k8s.node.status import (
     MAX_TIME_LEFT,
     NO_LEADERSHIP,
-    Failover,
     SlowDisk,
     describe_leadership_change,
     describe_membership,
-    merge_failovers,
     role_of,
     time_left,
 )
@@ -97,29 +95,6 @@ def test_hanging_write_is_reported_before_it_completes() -> None:
     assert disk.update(999.0, 2_000.0) is None
     assert "1000" in (disk.update(1_000.0, 2_001.0) or "")
     assert disk.sync_time == 1_000.0
-
-
-# ----------------------------------------------------------------------------------------------------------- failovers
-
-FIRST = Failover(100.0, None, OTHER, Term(1), "first", 900.0)
-KILLED = Failover(200.0, OTHER, ME, Term(2), "connection-lost", 80.0)
-
-
-def test_histories_of_members_complete_each_other() -> None:
-    restarted = Failover(205.0, None, ME, Term(2), "first", 5000.0)
-    assert merge_failovers({ME: [restarted], OTHER: [FIRST, KILLED]}) == (FIRST, KILLED)
-
-
-def test_new_leader_knows_best_how_long_it_took() -> None:
-    slower = Failover(201.0, OTHER, ME, Term(2), "silent", 140.0)
-    assert merge_failovers({OTHER: [slower], ME: [KILLED], MemberId("c"): [slower]}) == (KILLED,)
-
-
-def test_leader_counts_from_the_first_member_that_saw_it() -> None:
-    """After a rolling restart, not from the start of the one that is asked."""
-    seen_after_a_restart = Failover(900.0, None, ME, Term(1), "first", 12.0)
-    seen_before = Failover(100.0, None, ME, Term(1), "first", 12.0)
-    assert merge_failovers({OTHER: [seen_after_a_restart], MemberId("c"): [seen_before]}) == (seen_before,)
 
 
 def test_rolled_back_member_is_told_how_it_rejoins(snapshot):

@@ -2,12 +2,13 @@
 
 from raftq_k8s.node.histograms import NodeHistograms
 from raftq_k8s.node.leadership import FailoverHistory
+from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.messages import AppendEntries
 from raftq_k8s.raft.output import LeadershipState
 
 
 def follower_at(index):
-    history = FailoverHistory("b", 0.0, NodeHistograms().election)
+    history = FailoverHistory("b", 0.0, NodeHistograms().election, RaftConfig())
     history.applied(index, 1)
     return history
 

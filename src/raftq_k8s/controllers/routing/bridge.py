@@ -238,9 +238,9 @@ class BridgeController(Reconciler):
         )
 
     def _silent_leaders(self) -> set[MemberId]:
-        """Return the members whose last leadership ended in silence, and that have not answered this leader."""
+        """Return the members whose last leadership may have ended in silence, and that have not answered since."""
         reasons = {each.from_: each.reason for each in self._node.failovers() if each.from_ is not None}
-        silent = {name for name, reason in reasons.items() if reason == "silent" and name != self._own.pod.name}
+        silent = {name for name, reason in reasons.items() if reason in ("silent", "unknown")} - {self._own.pod.name}
         return silent and silent - {each.name for each in self._node.members.statuses() if each.match_index}
 
 

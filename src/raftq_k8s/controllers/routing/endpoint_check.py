@@ -152,5 +152,6 @@ class EndpointCheck:
 def _describe_election(member: MemberId, term: Term, failovers: Sequence[Failover]) -> str:
     election = f"{member} was elected leader in term {term}"
     if failovers and failovers[-1].term == term and failovers[-1].from_ is not None:
-        return f"{election}; the previous leader was {failovers[-1].from_} ({describe_change(failovers[-1])})"
+        reason = f" ({describe_change(failovers[-1])})" if failovers[-1].is_timed else ""
+        return f"{election}; the previous leader was {failovers[-1].from_}{reason}"
     return election

@@ -110,11 +110,13 @@ async def test_label_waits_until_kubernetes_has_removed_the_former_leader(api, m
     await api.until(lambda: api.labelled() == {"raftq-1"})
 
 
-@pytest.mark.parametrize(("match_index", "copied"), [(0, set()), (7, FORMER)])
-async def test_silent_former_leader_is_copied_only_if_it_has_answered_since(api, members, match_index, copied):
+@pytest.mark.parametrize(
+    ("reason", "match_index", "copied"), [("silent", 0, set()), ("unknown", 0, set()), ("silent", 7, FORMER)]
+)
+async def test_silent_former_leader_is_copied_only_if_it_has_answered_since(api, members, reason, match_index, copied):
     await published_leader(api, members)
     leader = await patient(members, 1)
-    leader.node.history = (Failover(0.0, "raftq-0", "raftq-1", 6, "silent", 900.0),)
+    leader.node.history = (Failover(0.0, "raftq-0", "raftq-1", 6, reason, 900.0),)
     leader.node.members.statuses = lambda: [SimpleNamespace(name="raftq-0", match_index=match_index, connected=False)]
     await leader.take_the_label(6)
     await reconciled(api, leader)

@@ -747,6 +747,15 @@ async def test_event_tells_once_a_term_who_leads(api, members):
     assert first["involvedObject"]["uid"] == api.pods["raftq-0"]["metadata"]["uid"]
 
 
+async def test_event_gives_no_reason_if_the_winner_stood_still(api, members):
+    member = members("raftq-0").start()
+    member.node.history = (replace(member.node.history[-1], reason="unknown"),)
+    await member.node.lead(5)
+    await api.until(lambda: api.events)
+    (event,) = api.events.values()
+    assert event["message"].endswith("raftq-1")
+
+
 def create_slice(api, *pods, service=SERVICE):
     api.create_service(service)
     api.publish(service, *pods)
