@@ -11,7 +11,7 @@ from raftq_k8s.api.connections import Connection
 from raftq_k8s.api.http import Route, Router
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
-from raftq_k8s.api.sized_reads import SMALL_READ_BYTES
+from raftq_k8s.api.sized_reads import SMALL_READ_BYTES, SizedReads
 from tests.support.agents.http_tls import SERVER_NAME, HttpCertificate
 from tests.support.api.fake_raftq import FakeRaftq
 from tests.support.waiting import until
@@ -113,3 +113,29 @@ def test_large_reads_pass_to_the_next_connection_when_a_body_ends(run, serving, 
 
     monkeypatch.setattr("raftq_k8s.api.connections.LINGERING_S", 3600.0)
     run(main())
+
+
+def test_sockets_take_turns_when_many_have_much_to_read(run, serving, monkeypatch):
+    monkeypatch.setattr("raftq_k8s.api.sized_reads.FULL_READS_PER_TURN", 2)
+    monkeypatch.setattr("raftq_k8s.api.sized_reads.LARGE_READERS", 0)
+    read = SizedReads.buffer_updated
+    bytes_by_turn = [0]
+
+    def record(reads, nbytes):
+        bytes_by_turn[-1] += nbytes
+        read(reads, nbytes)
+
+    async def main():
+        async with serving() as (_, put):
+            streams = [await put(b"/v1/data/a", b"") for _ in range(10)]
+            for _, writer in streams:
+                writer.write(BODY)
+            responses = asyncio.gather(*(reader.readline() for reader, _ in streams))
+            while not responses.done():
+                bytes_by_turn.append(0)
+                await asyncio.sleep(0)
+            assert all(line.startswith(b"HTTP/1.1 20") for line in responses.result())
+
+    monkeypatch.setattr(SizedReads, "buffer_updated", record)
+    run(main())
+    assert max(bytes_by_turn) < 8 * SMALL_READ_BYTES
