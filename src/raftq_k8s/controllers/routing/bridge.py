@@ -31,7 +31,9 @@ from raftq_k8s.kube.objects import Service
 from raftq_k8s.kube.resources import managed_by
 from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
 from raftq_k8s.kube.slice_writes import MANAGER, WriteSlice
+from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading
+from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.raft.types import MemberId, Term
 from raftq_k8s.util.control_loop import all_completed, loop_time
 
@@ -234,14 +236,15 @@ class BridgeController(Reconciler):
             find_pod=self._readiness.pod,
             label_key=self._pod_set.label_key,
             since_change_s=period.age_s,
-            silent=self._silent_leaders(),
+            silent=_silent_leaders(self._node, self._own.pod.name),
         )
 
-    def _silent_leaders(self) -> set[MemberId]:
-        """Return the members whose last leadership may have ended in silence, and that have not answered since."""
-        reasons = {each.from_: each.reason for each in self._node.failovers() if each.from_ is not None}
-        silent = {name for name, reason in reasons.items() if reason in ("silent", "unknown")} - {self._own.pod.name}
-        return silent and silent - {each.name for each in self._node.members.statuses() if each.match_index}
+
+def _silent_leaders(node: Raftq, member: MemberId) -> set[MemberId]:
+    """Return the members whose last leadership may have ended in silence, and that have not answered since."""
+    reasons = {each.from_: each.reason for each in node.failovers() if each.from_ is not None}
+    silent = {name for name, reason in reasons.items() if reason in ("silent", "unknown")} - {member}
+    return silent and silent - {each.name for each in node.members.statuses() if each.match_index}
 
 
 def _only_fences(decision: RouteDecision) -> bool:
@@ -251,10 +254,8 @@ def _only_fences(decision: RouteDecision) -> bool:
     )
 
 
-def keeps_serving(answer: PeerHealth | None) -> bool:
+def keeps_serving(answer: PeerHealth) -> bool:
     """Return whether an agent's answer shows a working application in a pod that is not shutting down."""
-    if answer is None:
-        return False
     listens = not answer.listeners.lost and not answer.silent_ports
     return answer.application_healthy and answer.may_lead and answer.pod_ready is True and listens
 
@@ -264,8 +265,9 @@ class Predecessor:
 
     While that pod serves, the label can wait for a slow bridge, and no connection fails. After a crash, a deletion or
     the loss of a node, waiting could lengthen the outage. Kubernetes reports those late, and only the former leader
-    knows why it has handed over, so the new leader asks that pod's agent. A pod whose agent does not answer in time
-    does not serve.
+    knows why it has handed over, so the new leader asks that pod's agent. An agent that is merely slow to answer is
+    asked again, because a busy machine delays both the answer and the bridge. The exception is a former leader that
+    has gone silent in Raft too, which the bridge would not copy.
     """
 
     def __init__(self, context: Context) -> None:
@@ -275,18 +277,24 @@ class Predecessor:
         self._ask = context.ask_peer
 
     async def wait_while_serving(self, first_answer_s: float) -> None:
-        """Wait until no other pod is known to serve with the label. Its agent must answer within `first_answer_s`."""
+        """Wait until no other pod serves with the label. A silent member must answer within `first_answer_s`."""
         timeout_s = first_answer_s
-        while (address := self._address()) and keeps_serving(await self._ask(address, timeout_s, check_api=False)):
+        while (holder := self._holder()) is not None and await self._may_serve(holder, timeout_s):
             timeout_s = max(first_answer_s, SHORT_WAIT_S)
             await asyncio.sleep(_PREDECESSOR_POLL_S)
 
-    def _address(self) -> str | None:
+    async def _may_serve(self, holder: MemberStatus, timeout_s: float) -> bool:
+        answer = await self._ask(holder.http_address, timeout_s, check_api=False)
+        if answer is None:
+            return holder.name not in _silent_leaders(self._node, self._member)
+        return keeps_serving(answer)
+
+    def _holder(self) -> MemberStatus | None:
         own = self._readiness.pod(self._member)
         if own is not None and own.health.terminating:
             return None  # waiting would delay this agent's shutdown, which the label controller's next request starts
         for each in self._node.members.statuses():
             pod = self._readiness.pod(each.name)
             if each.name != self._member and each.connected and pod is not None and pod.is_serving:
-                return each.http_address
+                return each
         return None

@@ -9,10 +9,10 @@ from raftq_k8s.controllers.handover.listeners import Listeners
 from raftq_k8s.controllers.handover.peer_health import PeerHealth
 from raftq_k8s.controllers.routing import bridge, bridge_rules, hold
 from raftq_k8s.controllers.routing.label import LabelTimings
+from raftq_k8s.node.status import Failover
 
 SERVING = PeerHealth(pod_ready=True)
 NOT_SERVING = {
-    "no answer": None,
     "closed port": SERVING._replace(listeners=Listeners(lost=frozenset({8080}))),
     "still starting": SERVING._replace(silent_ports=frozenset({8080})),
     "failed health check": SERVING._replace(application_healthy=False),
@@ -27,10 +27,11 @@ def elect(members, monkeypatch):
     """Return a function that elects raftq-1 while raftq-0 has the label. It returns the mock that asks raftq-0."""
     monkeypatch.setattr(bridge, "_PREDECESSOR_POLL_S", 0.005)
 
-    async def elect(answer, limit_s=600):
+    async def elect(answer, limit_s=600, reason="transfer", match_index=7):
         await (await members(0)).take_the_label(5)
         leader = await members(1, LabelTimings(bridge=0.001, bridge_while_served=limit_s))
-        former = SimpleNamespace(name="raftq-0", connected=True, http_address="raftq-0:7480")
+        former = SimpleNamespace(name="raftq-0", connected=True, http_address="raftq-0:7480", match_index=match_index)
+        leader.node.history = (Failover(0.0, "raftq-0", "raftq-1", 6, reason, 900.0),)
         leader.node.members.statuses = lambda: [former]
         leader.operator.context.ask_peer.return_value = answer
         monkeypatch.setattr(leader.operator.bridge, "_list_slices", asyncio.Event().wait)
@@ -45,6 +46,21 @@ async def test_former_leader_that_does_not_serve_gets_only_the_short_limit(api, 
     ask = await elect(NOT_SERVING[case])
     await api.until(lambda: api.labelled() == {"raftq-1"})
     ask.assert_awaited_once_with("raftq-0:7480", 0.001, check_api=False)
+
+
+async def test_silent_former_leader_that_does_not_answer_gets_only_the_short_limit(api, elect):
+    ask = await elect(None, reason="silent", match_index=0)
+    await api.until(lambda: api.labelled() == {"raftq-1"})
+    ask.assert_awaited_once_with("raftq-0:7480", 0.001, check_api=False)
+
+
+@pytest.mark.parametrize(("reason", "match_index"), [("transfer", 0), ("silent", 7)], ids=["transfer", "stall"])
+async def test_label_waits_for_a_former_leader_that_is_only_slow_to_answer(api, elect, reason, match_index):
+    ask = await elect(None, reason=reason, match_index=match_index)
+    await api.until(lambda: ask.await_count > 20 or api.labelled() != {"raftq-0"})
+    assert api.labelled() == {"raftq-0"}
+    ask.return_value = NOT_SERVING["closed port"]
+    await api.until(lambda: api.labelled() == {"raftq-1"})
 
 
 @pytest.mark.parametrize("event", ["crash", "deletion"])
