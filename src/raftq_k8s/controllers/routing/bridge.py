@@ -26,7 +26,7 @@ from raftq_k8s.controllers.routing.role import RoutingRole
 from raftq_k8s.controllers.routing.services import RECENT_S, LabelServices
 from raftq_k8s.controllers.routing.slice_rules import RouteDecision
 from raftq_k8s.controllers.routing.slices import REPAIR_S, OwnSlices, Slices
-from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeInvalid, KubeUnreachable
 from raftq_k8s.kube.objects import Service
 from raftq_k8s.kube.resources import managed_by
 from raftq_k8s.kube.runtime import Reconciler, Result, RetryDelays
@@ -114,7 +114,7 @@ class BridgeController(Reconciler):
             self.enqueue()
 
     async def wait_until_prepared(self, term: Term) -> None:
-        """Wait until this member, as the leader of `term`, has written the copies or has failed to.
+        """Wait until this member, as the leader of `term`, has written the copies or the API has rejected them.
 
         Once this call has returned or was cancelled, the bridge assumes that the pod may have the label.
         """
@@ -130,13 +130,18 @@ class BridgeController(Reconciler):
         self.look_for_changes()
         period = self._period
         self._slices.forget()
+        may_be_transient = False
         try:
             return await (self._clean_up(period) if period.own_term is None else self._lead(period))
         except KubeInvalid as error:
             period.rejection = str(error)
             raise
+        except KubeUnreachable:
+            may_be_transient = True  # the label waits for the retry, within its own time limit
+            raise
         finally:
-            period.prepared.set()
+            if not may_be_transient:
+                period.prepared.set()
 
     def describe_failure(self, error: KubeError) -> str:
         problem = "cannot update the bridge, so Services that select the label may be empty while the leader changes"

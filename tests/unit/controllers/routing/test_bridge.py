@@ -172,7 +172,7 @@ async def test_leader_whose_copy_is_left_when_it_takes_the_label_keeps_and_resto
 async def test_returning_leader_remembers_its_copy_even_if_its_next_request_fails(api, members):
     former, leader = await in_the_gap(api, members)
     await leader.node.follow(7, "raftq-0")
-    api.refuse = lambda request: 500 if request.path.endswith("services") else None
+    api.refuse = lambda request: 403 if request.path.endswith("services") else None
     await former.take_the_label(7)
     api.publish("web", "raftq-0")
     api.slices[SLICE]["endpoints"] = []  # a late withdrawal by the previous leader
@@ -245,12 +245,23 @@ async def test_label_is_reapplied_if_kubernetes_keeps_the_former_leader(api, mem
 @pytest.mark.parametrize(("status", "remedy"), [(403, "bridge.enabled"), (422, "admission.yaml"), (500, "retry")])
 async def test_label_moves_although_the_bridge_fails(api, members, caplog, status, remedy):
     api.refuse = lambda request: status if "-bridge-" in request.path else None
-    member = await patient(members, 0)
+    member = await (members(0) if status == 500 else patient(members, 0))
     await member.take_the_label(5)
     await reconciled(api, member)
     (warning,) = logged(caplog, "controllers.routing.bridge")
     assert remedy in warning
     assert (member.operator.bridge.rejection is not None) is (status == 422)
+
+
+async def test_label_waits_for_the_retry_of_a_bridge_write_that_has_failed(api, members):
+    await published_leader(api, members)
+    leader = await patient(members, 1)
+    failures = [500]
+    api.refuse = lambda request: failures.pop() if failures and "-bridge-" in request.path else None
+    seen = at_label_writes(api, lambda: published(api, "web"))
+    await leader.take_the_label(6)
+    assert not failures
+    assert seen[0] == FORMER
 
 
 async def test_settled_leader_writes_only_to_empty_a_slice_that_somebody_has_filled(api, members, monkeypatch):
