@@ -28,7 +28,8 @@ term stops rising when no candidate is left.
 **Missed membership changes.** A node with an outdated configuration may not know that it is a voter, or that the
 ineligible node is one, and so would never ask it. At each election timeout, an eligible node therefore also sends a
 pre-vote to the peers that it does not ask for a vote. That request claims an empty log, so every peer with entries
-turns it down, and it has no effect but to trigger the previous rule. The answers count in no election.
+turns it down, which triggers the previous rule. The answers count in no election, but like any answer they can tell
+the node of a higher term.
 
 **Split votes.** If two nodes asked for pre-votes at the same time, both would get them, and each would then vote for
 itself. So a node that grants a pre-vote to a node with a lower name abandons its own pre-vote. In slow networks, such
@@ -114,7 +115,7 @@ def _may_stand(state: RaftState) -> bool:
 
 def _campaign_if_blocking(state: RaftState, candidate: MemberId, now: Instant) -> None:
     """Record that this ineligible node has turned down `candidate` for its shorter log, and campaign if that lasts."""
-    if candidate not in state.configuration.all_voters:
+    if candidate not in state.configuration.all_voters or not state.is_current_member(candidate):
         return
     state.turning_down_since = min(state.turning_down_since, now)
     minimum = state.config.minimum_election_timeout

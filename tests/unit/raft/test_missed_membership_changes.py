@@ -104,6 +104,17 @@ def test_learner_that_was_not_promoted_starts_no_election() -> None:
         assert not any(node.core.state.elections.values())
 
 
+def test_new_volume_of_a_voter_starts_no_election() -> None:
+    cluster = led_by_a("abw")
+    cluster.nodes["b"].wipe()
+    cluster.nodes["b"].start()
+    cluster.nodes["a"].crash()
+    cluster.nodes["a"].start()
+    lose(cluster, "")
+    cluster.advance(10 * TIMEOUT)
+    assert {node.core.state.term for node in cluster.live} <= {0, 1}
+
+
 def test_member_that_hears_no_leader_does_not_disturb_one() -> None:
     cluster = led_by_a("aw", "b")
     cluster.cut.add(("a", "b"))
