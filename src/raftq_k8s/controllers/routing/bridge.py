@@ -241,7 +241,7 @@ class BridgeController(Reconciler):
             find_pod=self._readiness.pod,
             label_key=self._pod_set.label_key,
             since_change_s=period.age_s,
-            silent=_silent_leaders(self._node, self._own.pod.name),
+            silent=_silent_leaders(self._node, MemberId(self._own.pod.name)),
         )
 
 
@@ -289,6 +289,8 @@ class Predecessor:
             await asyncio.sleep(_PREDECESSOR_POLL_S)
 
     async def _may_serve(self, holder: MemberStatus, timeout_s: float) -> bool:
+        if holder.http_address is None:
+            return False
         answer = await self._ask(holder.http_address, timeout_s, check_api=False)
         if answer is None:
             return holder.name not in _silent_leaders(self._node, self._member)
