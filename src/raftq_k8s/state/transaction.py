@@ -156,6 +156,7 @@ class DocumentDraft:
     def _merge_value(self, key: str, before: bytes | None, patch: bytes) -> bytes | None:
         merged = self._merger.merge(before, patch)
         if merged is not None:
+            merged = bytes(memoryview(merged))  # msgspec leaves up to 50% of spare capacity, which would be stored too
             self.size_bytes = size_after_change(self.size_bytes, key, before, merged)
             self.steps.append((key, merged))
         return merged

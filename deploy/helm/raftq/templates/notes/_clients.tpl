@@ -36,8 +36,8 @@ and need the CA certificate (docs/security.md). To save it{{ if $tls.isGenerated
     -o jsonpath='{.data.ca\.crt}' | base64 -d > raftq-ca.crt
 {{- else if and $auth.enabled (not (include "raftq.setting" (list . "http_tls_cert" ""))) }}
 
-NOTE: TLS is off, so clients send the API token and the data in plain text. To encrypt them, take the steps in
-docs/tls.md#turn-tls-off-or-on{{ if not (include "raftq.usesAuthSecret" .) }}, and name a certificate under `tls`{{ end }}.
+NOTE: TLS is off, so clients send the API token and the data in plain text. To encrypt them,
+{{ if not (include "raftq.usesAuthSecret" .) }}name a certificate under `tls`, and {{ end }}take the steps in docs/tls.md#turn-tls-off-or-on.
 {{- if hasKey (include "raftq.givenSettings" . | fromJson) "http_tls_cert" }} Also remove --http-tls-cert= from extraArgs.{{ end }}
 {{- end }}
 {{- if and $tls.enabled $tls.acceptsPlainTokens }}
