@@ -293,7 +293,8 @@ class Predecessor:
             return False
         answer = await self._ask(holder.http_address, timeout_s, check_api=False)
         if answer is None:
-            return holder.name not in _silent_leaders(self._node, self._member)
+            is_heard_in_raft = (holder.last_seen_ms or 0.0) < 1000 * SHORT_WAIT_S
+            return is_heard_in_raft and holder.name not in _silent_leaders(self._node, self._member)
         return keeps_serving(answer)
 
     def _holder(self) -> MemberStatus | None:

@@ -31,6 +31,7 @@ def elect(members, monkeypatch):
         await (await members(0)).take_the_label(5)
         leader = await members(1, LabelTimings(bridge=0.001, bridge_while_served=limit_s))
         former = SimpleNamespace(name="raftq-0", connected=True, http_address="raftq-0:7480", match_index=match_index)
+        former.last_seen_ms = 0.0
         leader.node.history = (Failover(0.0, "raftq-0", "raftq-1", 6, reason, 900.0),)
         leader.node.members.statuses = lambda: [former]
         leader.operator.context.ask_peer.return_value = answer
