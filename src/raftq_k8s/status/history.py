@@ -4,7 +4,7 @@ A report covers the time in which its member had no leader, which is not always 
 The reports of one term are merged by these rules:
 
 1. The outage ended when the winner was elected.
-2. A follower saw the outage unless it restarted, stood still, missed the previous leader, or heard of the winner late.
+2. A follower saw the outage unless it restarted, stood still, missed the previous leader, or saw the winner late.
    The winner's report is preferred, because its metrics and its Kubernetes Event state the same facts.
 3. If another follower heard the previous leader long after the winner did, the winner was cut off and is not believed.
 4. Nobody led from the time that the previous leader stepped down or stood still. If that makes the outage longer, the
