@@ -5,7 +5,7 @@ import contextlib
 from types import SimpleNamespace
 
 import pytest
-from aiohttp import ClientPayloadError, ClientSession
+from aiohttp import ClientPayloadError, ClientSession, web
 
 from raftq_k8s.api import auth, events
 from raftq_k8s.api.server import HttpApi
@@ -82,7 +82,13 @@ async def test_client_that_is_still_catching_up_gets_no_later_change(agent, raft
 async def test_only_the_download_with_the_retired_token_is_cut_off(agent, raftq, monkeypatch, path):
     raftq.apply(PutKey("large", b'"%b"' % (b"x" * 200_000)))
     may_continue = asyncio.Event()
-    monkeypatch.setattr(agent.api.connections, "wait_for_chunk_turn", may_continue.wait)
+    prepare = web.StreamResponse.prepare
+
+    async def send_headers_and_wait(response, request):
+        await prepare(response, request)
+        await may_continue.wait()
+
+    monkeypatch.setattr(web.StreamResponse, "prepare", send_headers_and_wait)
     async with agent.http.get(path, headers=OLD) as old, agent.http.get(path, headers=NEW) as new:
         agent.retire()
         may_continue.set()
