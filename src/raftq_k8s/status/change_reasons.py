@@ -20,6 +20,7 @@ CHANGE_REASONS: Final[Mapping[str, ChangeReason]] = {
     "silent": ChangeReason("leader stopped responding", is_fault=True),
     "quorum-lost": ChangeReason("leader lost the quorum", is_fault=True),
     "deposed": ChangeReason("leader saw a higher term", is_fault=True),
+    "unknown": ChangeReason("unknown", is_fault=True),
     TransferCause.REQUESTED: ChangeReason("handover: requested", is_fault=False),
     TransferCause.SHUTDOWN: ChangeReason("handover: pod shut down", is_fault=False),
     TransferCause.PREFERENCE: ChangeReason("handover: preferred leader", is_fault=False),

@@ -337,6 +337,7 @@ async def test_member_that_stores_nothing_is_found_just_after_it_has_reconnected
     ("reasons", "cause", "age_s", "is_reported"),
     [
         pytest.param(["silent", "quorum-lost", "deposed", "connection-lost"], None, 20, True, id="repeated"),
+        pytest.param(["unknown"] * 4, None, 20, True, id="frozen agents"),
         pytest.param(["silent"] * 9, None, 400, False, id="long ago"),
         pytest.param(["first", *["connection-lost"] * 3, *["transfer"] * 9], None, 20, False, id="a few crashes"),
         pytest.param(["connection-lost"] * 9, "shutdown", 20, False, id="rollouts"),
