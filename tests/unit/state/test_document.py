@@ -39,6 +39,7 @@ from raftq_k8s.state.document import (
 )
 from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.state.transaction import MAX_MERGED_BYTES
+from tests.support.memory import without_collector
 from tests.support.raft.document_commands import commands
 
 ROOM = 1 << 20
@@ -438,6 +439,14 @@ def test_work_of_patches_adds_up() -> None:
     value = b'{"x":"%s"}' % (b"x" * 1000)
     applied(document, PutKey("a", value), *3 * [PatchDocument(b'{"a":{"y":1}}')])
     assert document.merged_bytes >= 3 * len(value)
+
+
+def test_patched_value_takes_no_more_memory_than_its_size() -> None:
+    document = Document(ROOM)
+    applied(document, PutKey("a", b'{"x":"%s"}' % (b"x" * 100_000)))
+    with without_collector() as allocated:
+        applied(document, PatchDocument(b'{"a":{"y":1}}'))
+        assert 100_000 < allocated() < 101_000
 
 
 def test_patch_over_many_members_is_bounded() -> None:

@@ -27,11 +27,11 @@ def elect(members, monkeypatch):
     """Return a function that elects raftq-1 while raftq-0 has the label. It returns the mock that asks raftq-0."""
     monkeypatch.setattr(bridge, "_PREDECESSOR_POLL_S", 0.005)
 
-    async def elect(answer, limit_s=600, reason="transfer", match_index=7):
+    async def elect(answer, limit_s=600, reason="transfer", match_index=7, last_seen_ms=0.0):
         await (await members(0)).take_the_label(5)
         leader = await members(1, LabelTimings(bridge=0.001, bridge_while_served=limit_s))
         former = SimpleNamespace(name="raftq-0", connected=True, http_address="raftq-0:7480", match_index=match_index)
-        former.last_seen_ms = 0.0
+        former.last_seen_ms = last_seen_ms
         leader.node.history = (Failover(0.0, "raftq-0", "raftq-1", 6, reason, 900.0),)
         leader.node.members.statuses = lambda: [former]
         leader.operator.context.ask_peer.return_value = answer
@@ -53,6 +53,12 @@ async def test_silent_former_leader_that_does_not_answer_gets_only_the_short_lim
     ask = await elect(None, reason="silent", match_index=0)
     await api.until(lambda: api.labelled() == {"raftq-1"})
     ask.assert_awaited_once_with("raftq-0:7480", 0.001, check_api=False)
+
+
+async def test_former_leader_that_freezes_after_a_transfer_gets_only_the_short_limit(api, elect):
+    ask = await elect(None, last_seen_ms=1000 * bridge.SHORT_WAIT_S)
+    await api.until(lambda: api.labelled() == {"raftq-1"})
+    ask.assert_awaited_once()
 
 
 @pytest.mark.parametrize(("reason", "match_index"), [("transfer", 0), ("silent", 7)], ids=["transfer", "stall"])
