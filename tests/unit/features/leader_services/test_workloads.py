@@ -1,5 +1,6 @@
 """What the live page shows of other workloads, through an agent that does not lead."""
 
+import asyncio
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -14,6 +15,7 @@ from raftq_k8s.node.status import RaftRole
 from raftq_k8s.status.elections import ElectionList, ElectionStatus
 from tests.support.api.fake_raftq import FakeLeaderServices, FakeRaftq, fake_operator
 from tests.support.api.features import api_with_features
+from tests.support.waiting import until
 
 JOBS = ElectionStatus("shop", "jobs", "jobs-1-a", True, 7, None, (), 10_000, None)
 MAIL = ElectionStatus("shop", "mail", None, False, None, None, (), None, "no program runs")
@@ -22,9 +24,12 @@ MAIL = ElectionStatus("shop", "mail", None, False, None, None, (), None, "no pro
 @pytest.fixture
 async def leader():
     """Its address, and what it answers."""
-    answer = SimpleNamespace(status=200, elections=(JOBS, MAIL))
+    answer = SimpleNamespace(status=200, elections=(JOBS, MAIL), requests=0, is_due=asyncio.Event())
+    answer.is_due.set()
 
     async def respond(request):
+        answer.requests += 1
+        await answer.is_due.wait()
         if answer.status != 200:
             return web.Response(status=answer.status)
         return json_response(ElectionList(answer.elections))
@@ -58,6 +63,21 @@ async def test_elections_are_those_that_the_leader_knows_and_problems_come_first
     assert [each["name"] for each in found["elections"]] == ["mail", "jobs"]
     assert len(found["services"]) == len(FakeLeaderServices().list().services)
     assert found["problem"] is None
+
+
+async def test_concurrent_requests_share_one_request_to_the_leader(leader):
+    raftq = FakeRaftq()
+    raftq.set_status(role=RaftRole.FOLLOWER, leader_http=leader.address)
+    api = api_with_features(raftq, "127.0.0.1", 0, elections=Elections(raftq, 200.0))
+    await api.start()
+    leader.is_due.clear()
+    async with ClientSession() as http:
+        reading = asyncio.gather(*(http.get(f"http://127.0.0.1:{api.port}/ui/workloads") for _ in range(20)))
+        await until(lambda: sum(each._is_handling for each in api.connections._open) == 20 and leader.requests)
+        leader.is_due.set()
+        assert [len((await each.json())["elections"]) for each in await reading] == [2] * 20
+    await api.close()
+    assert leader.requests == 1
 
 
 async def test_namespace_that_cannot_be_read_is_named(leader):
