@@ -2,10 +2,10 @@
 
 The event loop reads from every ready socket before it runs any handler, so the limits on request bodies cannot count
 these bytes. With the loop's own read size of 256 kB, 2,048 connections would exceed an agent's memory limit in one
-iteration. Most connections therefore read little at a time, and only a few read large pieces of their bodies.
+iteration. A connection therefore reads large pieces only of a body that is being received or discarded.
 
-Even a small read from each of them would delay Raft's heartbeats. After `FULL_READS_PER_TURN` reads that filled their
-buffer, a connection therefore gets only enough for a small request, and waits in line if it has more.
+Even a small read from each connection would delay Raft's heartbeats. Once an iteration has read `TURN_BYTES`, a
+connection therefore gets only enough for a small request, and waits in line if it has more.
 
 What is not read yet waits in the kernel. Its receive buffers keep their size, because a small TCP window would slow
 down the uploads of distant clients.
@@ -19,43 +19,32 @@ from typing import Final
 TINY_READ_BYTES: Final = 2 << 10
 SMALL_READ_BYTES: Final = 16 << 10
 LARGE_READ_BYTES: Final = 256 << 10
-LARGE_READERS: Final = 16
-"""Number of connections that may read `LARGE_READ_BYTES` at once. The others continue with small reads."""
-FULL_READS_PER_TURN: Final = 128
+TURN_BYTES: Final = 2 << 20
+_RESUMED_PER_TURN: Final = 64
 
 
-class ReadBuffers:
-    """The one buffer into which all connections of a server read, and the permits to use all of it."""
+class ReadBudget:
+    """The one buffer into which all connections of a server read, and how much they have read in this iteration."""
 
     def __init__(self) -> None:
         self._large = memoryview(bytearray(LARGE_READ_BYTES))
         self._small = self._large[:SMALL_READ_BYTES]
         self._tiny = self._large[:TINY_READ_BYTES]
-        self._large_readers: set[object] = set()
-        self._full_reads = 0
-        """Number of reads that have filled their buffer in this iteration of the event loop."""
+        self._read_bytes = 0
         self._is_turn_due = False
         self._waiting: dict[asyncio.Transport, None] = {}
 
-    @property
-    def small(self) -> memoryview:
-        return self._small if self._full_reads < FULL_READS_PER_TURN else self._tiny
+    def buffer(self, is_for_body: bool) -> memoryview:
+        if self._read_bytes >= TURN_BYTES:
+            return self._tiny
+        return self._large if is_for_body else self._small
 
-    def largest_for(self, connection: object) -> memoryview:
-        """Return the large buffer if `connection` has or gets a permit, which it keeps until `release` is called."""
-        if len(self._large_readers) < LARGE_READERS:
-            self._large_readers.add(connection)
-        return self._large if connection in self._large_readers else self.small
-
-    def release(self, connection: object) -> None:
-        self._large_readers.discard(connection)
-
-    def count_read(self, socket: asyncio.Transport, is_full: bool) -> None:
-        """Record a read from `socket`. Pause the socket if it has more data, and this iteration has read enough."""
+    def count_read(self, socket: asyncio.Transport, size_bytes: int) -> None:
+        """Record a read from `socket`. Pause the socket if it may have more, and this iteration has read enough."""
         self._waiting.pop(socket, None)  # its protocol has resumed it, and may have paused it again for its own reasons
-        if is_full:
-            self._full_reads += 1
-            if self._full_reads > FULL_READS_PER_TURN and socket.is_reading():
+        if size_bytes >= TINY_READ_BYTES:
+            self._read_bytes += size_bytes
+            if self._read_bytes >= TURN_BYTES and socket.is_reading():
                 socket.pause_reading()
                 self._waiting[socket] = None
             self._begin_turn_soon()
@@ -67,8 +56,8 @@ class ReadBuffers:
 
     def _begin_turn(self) -> None:
         self._is_turn_due = False
-        self._full_reads = 0
-        for socket in list(islice(self._waiting, FULL_READS_PER_TURN // 2)):  # a TLS record can take two reads
+        self._read_bytes = 0
+        for socket in list(islice(self._waiting, _RESUMED_PER_TURN)):
             del self._waiting[socket]
             socket.resume_reading()
         if self._waiting:
@@ -76,33 +65,33 @@ class ReadBuffers:
 
 
 class SizedReads(asyncio.BufferedProtocol):
-    """Stands between a socket and `protocol`, and reads at most as much at once as `choose_buffer` has room for.
+    """Stands between a socket and `protocol`, and reads only as much at once as `budget` allows.
 
     It has to be a separate object, because uvloop ignores `get_buffer` in a subclass of `asyncio.Protocol`.
     """
 
-    __slots__ = ("_buffer", "_buffers", "_choose_buffer", "_protocol", "_socket")
+    __slots__ = ("_budget", "_buffer", "_expects_body", "_protocol", "_socket")
     _buffer: memoryview
 
     def __init__(
         self,
         socket: asyncio.Transport,
         protocol: asyncio.Protocol,
-        buffers: ReadBuffers,
-        choose_buffer: Callable[[], memoryview],
+        budget: ReadBudget,
+        expects_body: Callable[[], bool],
     ) -> None:
         self._socket = socket
-        self._buffers = buffers
+        self._budget = budget
         self._protocol = protocol
-        self._choose_buffer = choose_buffer
+        self._expects_body = expects_body
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        self._buffer = self._choose_buffer()
+        self._buffer = self._budget.buffer(self._expects_body())
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         self._protocol.data_received(self._buffer[:nbytes].tobytes())
-        self._buffers.count_read(self._socket, is_full=nbytes == len(self._buffer))
+        self._budget.count_read(self._socket, nbytes)
 
     def eof_received(self) -> bool | None:
         return self._protocol.eof_received()

@@ -57,7 +57,7 @@ def serving(certificate, is_tls):
 
         async def put(path, body=BODY):
             reader, writer = await asyncio.open_connection("127.0.0.1", api.port, **tls)
-            stack.callback(writer.transport.abort)
+            stack.callback(lambda: writer.transport.abort())  # a writer that is collected closes its socket
             writer.write(b"PUT %s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % (path, len(BODY)) + body)
             return reader, writer
 
@@ -87,37 +87,24 @@ def test_little_of_a_body_is_read_until_the_handler_asks_for_it(run, serving):
     run(main())
 
 
-@pytest.mark.parametrize("ending", ["read", "discarded", "cut off"])
-def test_large_reads_pass_to_the_next_connection_when_a_body_ends(run, serving, pieces, monkeypatch, ending):
-    monkeypatch.setattr("raftq_k8s.api.sized_reads.LARGE_READERS", 1)
-
+@pytest.mark.parametrize("path", [b"/v1/data/a", b"/nothing"], ids=["read", "discarded"])
+def test_body_is_read_in_large_pieces_beside_stalled_uploads(run, serving, pieces, path):
     async def main():
-        async with serving() as (api, put):
+        async with serving() as (_, put):
+            for _ in range(20):
+                await put(b"/v1/data/stalled", BODY[:100_000])
+            await until(lambda: sum(pieces) > 20 * 100_000, "the first parts of the bodies")
+            pieces.clear()
+            await put(path)
+            await until(lambda: sum(pieces) > len(BODY), "the body")
+            assert max(pieces) > LARGEST_SMALL_PIECE_BYTES
 
-            async def has_large_reads():
-                pieces.clear()
-                reader, _ = await put(b"/v1/data/other")
-                assert (await reader.readline()).startswith(b"HTTP/1.1 20")
-                return max(pieces) > LARGEST_SMALL_PIECE_BYTES
-
-            permits = api.connections.read_buffers._large_readers
-            _, writer = await put(b"/nothing" if ending == "discarded" else b"/v1/data/a", BODY[:100_000])
-            await until(lambda: permits and sum(pieces) > 100_000, "the first part of the body")
-            assert not await has_large_reads()
-            if ending == "cut off":
-                writer.transport.abort()
-            else:
-                writer.write(BODY[100_000:])
-            await until(lambda: not permits, "the end of the body")
-            assert await has_large_reads()
-
-    monkeypatch.setattr("raftq_k8s.api.connections.LINGERING_S", 3600.0)
     run(main())
 
 
 def test_sockets_take_turns_when_many_have_much_to_read(run, serving, monkeypatch):
-    monkeypatch.setattr("raftq_k8s.api.sized_reads.FULL_READS_PER_TURN", 2)
-    monkeypatch.setattr("raftq_k8s.api.sized_reads.LARGE_READERS", 0)
+    monkeypatch.setattr("raftq_k8s.api.sized_reads.TURN_BYTES", 2 * SMALL_READ_BYTES)
+    monkeypatch.setattr("raftq_k8s.api.sized_reads.LARGE_READ_BYTES", SMALL_READ_BYTES)
     read = SizedReads.buffer_updated
     bytes_by_turn = [0]
 
