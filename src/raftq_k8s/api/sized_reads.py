@@ -30,6 +30,9 @@ class ReadBudget:
         self._large = memoryview(bytearray(LARGE_READ_BYTES))
         self._small = self._large[:SMALL_READ_BYTES]
         self._tiny = self._large[:TINY_READ_BYTES]
+        self._share = self._large
+        """The buffer for a body. Sockets are read in a stable order, so the first must leave some for the last."""
+        self._reads = 0
         self._read_bytes = 0
         self._is_turn_due = False
         self._waiting: dict[asyncio.Transport, None] = {}
@@ -37,12 +40,13 @@ class ReadBudget:
     def buffer(self, is_for_body: bool) -> memoryview:
         if self._read_bytes >= TURN_BYTES:
             return self._tiny
-        return self._large if is_for_body else self._small
+        return self._share if is_for_body else self._small
 
     def count_read(self, socket: asyncio.Transport, size_bytes: int) -> None:
         """Record a read from `socket`. Pause the socket if it may have more, and this iteration has read enough."""
         self._waiting.pop(socket, None)  # its protocol has resumed it, and may have paused it again for its own reasons
         if size_bytes >= TINY_READ_BYTES:
+            self._reads += 1
             self._read_bytes += size_bytes
             if self._read_bytes >= TURN_BYTES and socket.is_reading():
                 socket.pause_reading()
@@ -56,6 +60,8 @@ class ReadBudget:
 
     def _begin_turn(self) -> None:
         self._is_turn_due = False
+        self._share = self._large[: max(SMALL_READ_BYTES, TURN_BYTES // (self._reads + 1))]
+        self._reads = 0
         self._read_bytes = 0
         for socket in list(islice(self._waiting, _RESUMED_PER_TURN)):
             del self._waiting[socket]

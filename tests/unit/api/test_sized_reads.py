@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from unittest.mock import Mock
 
 import pytest
 import uvloop
@@ -11,7 +12,7 @@ from raftq_k8s.api.connections import Connection
 from raftq_k8s.api.http import Route, Router
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
-from raftq_k8s.api.sized_reads import SMALL_READ_BYTES, SizedReads
+from raftq_k8s.api.sized_reads import SMALL_READ_BYTES, ReadBudget, SizedReads
 from tests.support.agents.http_tls import SERVER_NAME, HttpCertificate
 from tests.support.api.fake_raftq import FakeRaftq
 from tests.support.waiting import until
@@ -20,10 +21,15 @@ BODY = b'"%s"' % (b"x" * 300_000)
 LARGEST_SMALL_PIECE_BYTES = 2 * SMALL_READ_BYTES
 """A small read can complete a TLS record that the previous read began."""
 
-pytestmark = [
-    pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"]),
-    pytest.mark.parametrize("is_tls", [False, True], ids=["plain", "tls"]),
-]
+
+@pytest.fixture(params=[asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def run(request):
+    return request.param
+
+
+@pytest.fixture(params=[False, True], ids=["plain", "tls"])
+def is_tls(request):
+    return request.param
 
 
 @pytest.fixture(scope="module")
@@ -126,3 +132,14 @@ def test_sockets_take_turns_when_many_have_much_to_read(run, serving, monkeypatc
     monkeypatch.setattr(SizedReads, "buffer_updated", record)
     run(main())
     assert max(bytes_by_turn) < 8 * SMALL_READ_BYTES
+
+
+async def test_last_of_many_busy_sockets_gets_as_much_as_the_first():
+    budget, sockets = ReadBudget(), [Mock() for _ in range(40)]
+    for _ in range(2):
+        sizes = []
+        for socket in sockets:
+            sizes.append(len(budget.buffer(is_for_body=True)))
+            budget.count_read(socket, sizes[-1])
+        await asyncio.sleep(0)
+    assert sizes[-1] == sizes[0] > SMALL_READ_BYTES
