@@ -6,6 +6,9 @@ together, or whose reads one heartbeat has confirmed, would then delay Raft for 
 A *step* is what a coroutine does from one `await` that suspends it to the next. A step runs at once while the slice of
 the current iteration has time left. Otherwise it waits for a later slice, in the order of arrival. Nothing can
 interrupt a step, so a handler must still divide long work with `asyncio.sleep(0)`.
+
+A heartbeat and its acknowledgement pass through several tasks, and each needs an iteration. The loop therefore gets a
+few iterations between two slices. Otherwise, a round trip would last as long as about ten slices.
 """
 
 import asyncio
@@ -20,6 +23,8 @@ SLICE_S: Final = 0.005
 """Seconds after the first step of an iteration within which further steps may begin."""
 _WOKEN_PER_SLICE: Final = 64
 """Number of waiting steps that are woken for each slice. Those that come too late keep their place."""
+_RESTING_ITERATIONS: Final = 8
+"""Iterations without steps after a slice that was used up. They end early once other work has taken `SLICE_S`."""
 
 
 class TimeSlices:
@@ -82,9 +87,17 @@ class TimeSlices:
     def _renew_soon(self) -> None:
         if not self._is_renewal_due:
             self._is_renewal_due = True
-            asyncio.get_running_loop().call_soon(self._renew)
+            asyncio.get_running_loop().call_soon(self._end_slice)
 
-    def _renew(self) -> None:
+    def _end_slice(self) -> None:
+        now = perf_counter()
+        is_used_up = self._ends_at is not None and now >= self._ends_at
+        self._renew(_RESTING_ITERATIONS if is_used_up and self._waiting else 0, now + SLICE_S)
+
+    def _renew(self, after_iterations: int, latest_at: float) -> None:
+        if after_iterations and perf_counter() < latest_at:
+            asyncio.get_running_loop().call_soon(self._renew, after_iterations - 1, latest_at)
+            return
         self._ends_at = None
         self._is_renewal_due = False
         if self._waiting:

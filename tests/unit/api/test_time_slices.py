@@ -64,6 +64,20 @@ async def test_steps_that_become_ready_together_run_in_order_a_few_at_a_time(fai
     assert await asyncio.gather(*tasks, return_exceptions=True) == [outcome] * CROWD
 
 
+async def test_other_tasks_get_several_iterations_between_two_slices(monkeypatch):
+    slices, steps = TimeSlices(), []
+    monkeypatch.setattr(time_slices, "perf_counter", lambda: len(steps) * 2 * SLICE_S)
+
+    async def long_step():
+        steps.append(None)
+
+    tasks = [start(slices, long_step()) for _ in range(20)]
+    for _ in range(12):  # about as many as a heartbeat and its acknowledgement need
+        await asyncio.sleep(0)
+    assert len(steps) == 2
+    await asyncio.gather(*tasks)
+
+
 async def test_step_runs_at_once_while_the_slice_has_time():
     iterations = []
     asyncio.get_running_loop().call_soon(iterations.append, 1)
