@@ -33,6 +33,7 @@ class NodeInThread:
     async def _start(self):
         self._node = Raftq(RaftqOptions(bootstrap=True), volume=MemoryVolume(MemberId("a-0")))
         await self._node.dispatch("serviceStarted", {"node": {"id": "a-0", "time": 1}})
+        await self._node.read(10)  # an agent serves no data before it has applied its first entry
         open_api = HttpApi(self._node, "127.0.0.1", 0, identity=AgentIdentity("9.9.9"))
         auth = Authorizer("127.0.0.1", self.token_file)
         parts = AgentParts(operator=fake_operator(FakeLeaderServices()))
