@@ -31,7 +31,10 @@ class ReadBudget:
         self._small = self._large[:SMALL_READ_BYTES]
         self._tiny = self._large[:TINY_READ_BYTES]
         self._share = self._large
-        """The buffer for a body. Sockets are read in a stable order, so the first must leave some for the last."""
+        """The buffer for a body. Sockets are read in a stable order, so the first must leave some for the last.
+
+        That relies on aiohttp, which pauses a socket after a large read until the handler has taken the bytes.
+        """
         self._reads = 0
         self._read_bytes = 0
         self._is_turn_due = False

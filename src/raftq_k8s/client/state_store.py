@@ -127,5 +127,5 @@ class AgentStore:
 def _warn_once_of_remote_agent() -> None:
     log.warning(
         "State needs the agent in this pod, at localhost, but its Client has another address: with a Service's "
-        "address, calls fail as soon as they reach a follower"
+        "address, calls fail as soon as they reach a follower (with leader_only=False, only calls that list keys)"
     )
