@@ -66,7 +66,9 @@ async def list_keys(data):
     return await data.keys()
 
 
-async def test_former_leader_commits_a_call_that_began_before_its_handover(cluster):
+async def test_former_leader_commits_a_call_that_began_before_its_handover(cluster, monkeypatch):
+    # Both calls must share a transaction, even if the listing is slow.
+    monkeypatch.setattr("raftq_k8s.client.state._MAX_COLLECTING_S", timeouts.CONDITION_S)
     leader = await cluster.leader()
     state = any_pod_of(leader)
 
